@@ -155,6 +155,33 @@ pub struct RegionCopy {
     pub generation: u64,
     /// The other region's endpoint, for a link that does not name it.
     pub peer: String,
+    /// What to copy. Release 0.5.0 ignores this, and a source with shards then refuses the copy.
+    pub part: CopiedPart,
+}
+
+/// The part of a source that one pod copies. `generation` is the source's.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", tag = "kind")]
+pub enum CopiedPart {
+    /// A source without shards. Only an operator of release 0.5.0 asks for this.
+    #[default]
+    Unsharded,
+    /// Shard 0, or a source without shards. The pod reports a [`CopiedSource`].
+    First,
+    /// Another shard, in a copy of all shards.
+    Other { number: u16, generation: u64 },
+    /// A shard that the source has added, for a standby that is running.
+    Added { number: u16, generation: u64 },
+}
+
+/// What the copy of shard 0 has shown about the source.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct CopiedSource {
+    /// The number of its shards.
+    pub shards: u16,
+    /// The generation in which the other shards must be copied.
+    pub generation: u64,
 }
 
 /// The location of one cluster's archive, and the names of the Secrets needed to read it.
@@ -207,8 +234,8 @@ pub struct Restore {
     pub pair: Option<LastRole>,
 }
 
-/// The point that a restore or a recovery reached.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+/// The point that a restore or a recovery reached, or the source of a copy.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Restored {
     /// The index of the last restored log entry.
@@ -221,6 +248,9 @@ pub struct Restored {
     /// For the data of a shard, an encoded [`pontoon_backup::shards::coverage::RestoredShard`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub slots: Option<String>,
+    /// For a copy of another region, that region.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub source: Option<CopiedSource>,
 }
 
 fn is_zero(count: &usize) -> bool {

@@ -81,6 +81,8 @@ pub struct RegionRequestReport {
 pub struct Unreplicated {
     /// Its archive, for spec.restore.timeline of a new cache.
     pub timeline: Option<String>,
+    /// With shards, the time for spec.restore.time, which is used instead of the timeline.
+    pub time: Option<String>,
     /// Without an archive, the node whose volume has it, for spec.restoreInPlace.node.
     pub node: Option<u64>,
     /// The earliest time at which it is deleted.

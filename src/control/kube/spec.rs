@@ -46,7 +46,8 @@ pub struct CacheSpec {
     pub plan: String,
     /// The number of shards, 1 to 16, each with the plan's nodes and memory. This Cache is shard 0,
     /// and the operator creates NAME-shard-N for the others. The default is 1. A change moves keys
-    /// while the cache stays available.
+    /// while the cache stays available. A standby region has its source's number instead, and keeps
+    /// that after a promotion until this field changes.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub shards: Option<u16>,
     /// What a change of the number of shards may do.

@@ -115,7 +115,7 @@ impl Pass<'_> {
         match step.or_else(better_primary) {
             Some(Step::Act(action)) => self.act(action, observed).await,
             Some(Step::Recover { node, .. }) => self.start_restore(Some(node)).await,
-            Some(Step::Copy) => self.replace_lost_standby().await,
+            Some(Step::Copy) => self.note_lost_standby().await,
             None => Ok(()),
         }
     }

@@ -61,6 +61,7 @@ impl Pass<'_> {
         let mut keys = ctx.own_secret(cache, &names.keys()).await?;
         if shards::is_derived(cache) {
             self.inherit_keys(&mut keys).await?;
+            self.inherit_link();
         } else {
             certificates::ensure_authority(&mut keys, names.cache)?;
             self.ensure_link(&mut keys).await?;

@@ -305,7 +305,12 @@ impl Pass<'_> {
             && objects.is_long_unready()
             && is_useless
             && !self.lacks_disk_key(node.id);
-        if is_stuck || is_foreign || awaits_fix || !self.should_run() {
+        // The copy of shard 0 may have shown that its node needs the list of shards.
+        let is_held_in_vain = objects.needs_restart
+            && state.is_copying()
+            && state.is_held()
+            && self.endpoints.is_loaded;
+        if is_stuck || is_foreign || awaits_fix || is_held_in_vain || !self.should_run() {
             return ctx.delete(cache, Kind::Pod, &pod.metadata, false).await;
         }
 

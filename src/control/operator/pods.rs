@@ -389,7 +389,10 @@ impl Template<'_> {
             is_shard: self.has_directory(),
             // The joining nodes have no cluster until the first one starts.
             is_held: self.state.is_held()
-                && matches!(self.node.origin, Origin::Restore(_) | Origin::Bootstrap),
+                && matches!(
+                    self.node.origin,
+                    Origin::Restore(_) | Origin::Bootstrap | Origin::Standby(_)
+                ),
             is_encrypted: self.node.volume.is_encrypted,
         };
         set_launch(&mut spec, json!(launch));

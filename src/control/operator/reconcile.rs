@@ -84,8 +84,8 @@ pub(crate) struct Pass<'a> {
     pub ctx: &'a Arc<Context>,
     /// The cache, with the number of shards that exist in `spec.shards`.
     pub cache: &'a Arc<Cache>,
-    /// The number of shards that the user asks for.
-    pub wanted_shards: u16,
+    /// The user's `spec.shards`; see [`Pass::wanted_shards`].
+    pub spec_shards: Option<u16>,
     pub memory: &'a mut Memory,
     pub plan: Plan,
     pub state: State,
@@ -126,12 +126,12 @@ pub(crate) async fn reconcile(cache: Arc<Cache>, ctx: Arc<Context>) -> Result<Ac
     let recorded = run_isolated("recording the spec", definition::record(&api, &cache)).await;
     let record_problem = recorded.err().map(|error| format!("{error:#}"));
 
-    let wanted_shards = cache.spec.shards.unwrap_or(1);
+    let spec_shards = cache.spec.shards;
     let cache = shards::as_it_exists(cache, memory.stored.as_ref().map(|stored| &stored.state));
     let mut pass = Pass {
         ctx: &ctx,
         cache: &cache,
-        wanted_shards,
+        spec_shards,
         memory: &mut memory,
         plan: Plan::Hobbyist,
         state: State::default(),
@@ -321,11 +321,13 @@ impl Pass<'_> {
         result = result.and(self.share_port().await);
         result = result.and(self.withdraw_failed_shard().await);
         result = result.and(self.record_releases().await);
+        result = result.and(self.answer_request(&mut keys).await);
         if restore.is_some() {
             return result;
         }
-
-        result = result.and(self.answer_request(&mut keys).await);
+        if is_derived && self.state.nodes.is_empty() {
+            return result.and(self.copy_added_shard().await);
+        }
         if self.copy_if_needed().await? {
             return result;
         }
@@ -339,9 +341,6 @@ impl Pass<'_> {
             result = result.and(self.configure(&mut keys, has_password).await);
         }
         result = result.and(self.step().await);
-        if self.refuses_shards() {
-            return result;
-        }
         result.and(self.reshard().await)
     }
 
@@ -413,7 +412,7 @@ impl Pass<'_> {
     }
 
     /// Reads the recorded state, or creates the initial one. Returns false while a new cache is
-    /// waiting for the backup that `spec.restore` selects.
+    /// waiting for the backup that `spec.restore` selects, or for the state of shard 0.
     async fn load(&mut self) -> anyhow::Result<bool> {
         let ctx = self.ctx;
         let cache = self.cache;
@@ -449,6 +448,7 @@ impl Pass<'_> {
             self.state.stopped = cache.spec.stopped == Some(true);
             self.state.encryption.secret = cache.spec.disk_encryption.clone();
             self.state.layout = shards::Layout::of_new(cache);
+            self.adopt_paired_shards();
             self.ignore_earlier_requests();
         }
         self.encryption = encryption::Observation::of(&self.state);
@@ -465,6 +465,7 @@ impl Pass<'_> {
         let invitation = region.and_then(|region| region.invitation_secret.as_ref());
         match (&cache.spec.restore, invitation) {
             _ if !self.state.cluster.is_empty() => {}
+            (None, _) if shards::is_derived(cache) => return self.create_shard().await,
             (_, Some(invitation)) => self.create_standby(invitation).await?,
             (Some(from), None) => return self.create_from(from).await,
             (None, None) => self.state.bootstrap(self.plan, &self.volume()),

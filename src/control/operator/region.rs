@@ -8,6 +8,8 @@
 //! - `rules` keeps the operator from changing a standby's replicated users and settings.
 //! - `report` describes the pair.
 //!
+//! Shard 0 speaks for a cache with shards. The others take its link file and its recorded role.
+//!
 //! Invariant: the nodes decide the role. The operator records it only for the times when no primary
 //! answers, and never promotes a cache unless a user asks for that.
 
@@ -32,6 +34,7 @@ use pontoon_proto::RegionStatus;
 pub(crate) use self::report::AWAITING_STANDBY;
 use crate::observe::CONNECT_TIMEOUT;
 use crate::reconcile::Pass;
+use crate::shards::{ArchiveRequest, is_derived};
 
 /// A cache's role in its pair.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -65,8 +68,8 @@ impl Role {
 pub(crate) struct Record {
     /// The role, generation and peer that a primary last reported.
     role: Role,
-    generation: u64,
-    peer: String,
+    pub generation: u64,
+    pub peer: String,
     /// Whether it reported that the cache may have writes which the new source lacks.
     is_superseded: bool,
     /// Whether a standby has ever followed over the current link.
@@ -78,6 +81,15 @@ pub(crate) struct Record {
     pub are_settings_due: bool,
     /// Whether the user has agreed to a new copy although the current data cannot be archived.
     is_discard_confirmed: bool,
+    /// Whether the source decides the number of shards.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub follows_shards: bool,
+    /// The value that `spec.shards` had while the source decided, or 0 if it was omitted.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub ignored_shards: Option<u16>,
+    /// The last cluster that has lost its majority while it was a standby.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    lost_cluster: Option<String>,
     copy_failure: Option<copy::Failure>,
     unreplicated: Option<Unreplicated>,
     requests: requests::Ledger,
@@ -86,6 +98,19 @@ pub(crate) struct Record {
 impl Record {
     pub(crate) fn is_default(&self) -> bool {
         *self == Record::default()
+    }
+
+    pub(crate) fn is_standby(&self) -> bool {
+        self.role == Role::Standby
+    }
+
+    /// Takes over what the record of shard 0 has about the whole cache.
+    fn inherit(&mut self, first: Record) {
+        self.role = first.role;
+        self.generation = first.generation;
+        self.peer = first.peer;
+        self.is_superseded = first.is_superseded;
+        self.is_link_unused = first.is_link_unused;
     }
 
     /// The role for a restore in place; `None` if no standby can have a copy of the cache.
@@ -107,6 +132,16 @@ pub(crate) struct Memory {
     resync_waiting_since: Option<Instant>,
     /// The cluster that was found to be superseded, and the index that its archive must reach.
     archive_goal: Option<(String, Option<u64>)>,
+    /// With shards, the time that the archives of all shards must reach instead.
+    archive_time_ms: Option<u64>,
+    archive_request: Option<ArchiveRequest>,
+}
+
+impl Memory {
+    fn forget_archiving(&mut self) {
+        self.archive_time_ms = None;
+        self.archive_request = None;
+    }
 }
 
 /// What one pass has found out about the pair.
@@ -115,7 +150,7 @@ pub(crate) struct Observation {
     /// The content of the nodes' link file, which has a private key.
     link_file: Option<String>,
     has_invitation: bool,
-    status: Option<RegionStatus>,
+    pub status: Option<RegionStatus>,
     /// Whether the nodes run a release without regions.
     is_release_too_old: bool,
 }
@@ -131,7 +166,7 @@ impl Pass<'_> {
     }
 
     pub(crate) fn is_standby(&self) -> bool {
-        self.state.region.role == Role::Standby
+        self.state.region.is_standby()
     }
 
     /// What restored data needs to know about the pair, if the cache is part of one.
@@ -150,6 +185,13 @@ impl Pass<'_> {
     /// time, the next pass tries again.
     pub(crate) async fn observe_region(&mut self) -> anyhow::Result<()> {
         self.region.status = None;
+        if is_derived(self.cache) {
+            if let Some(first) = self.first_state() {
+                self.state.region.inherit(first.region);
+            }
+            return Ok(());
+        }
+
         let is_involved = self.is_paired() || self.pending_request().is_some();
         if !is_involved || !self.state.has_served {
             return Ok(());
@@ -183,6 +225,9 @@ impl Pass<'_> {
         }
         if !status.needs_copy {
             record.is_discard_confirmed = false;
+        }
+        // A lost shard needs a copy too, although its nodes cannot ask for one.
+        if status.link_up || role != Role::Standby {
             record.copy_failure = None;
         }
 
@@ -202,6 +247,7 @@ impl Pass<'_> {
         }
         if has_new_role {
             self.commit(reason::ROLE_CHANGED, text.into()).await?;
+            self.wake_shards();
         }
         Ok(())
     }
@@ -217,28 +263,7 @@ impl Pass<'_> {
 
     /// Why the cache cannot be paired, if the spec asks for that.
     fn region_obstacle(&self) -> Option<&'static str> {
-        let options = self.region_options();
-        let has_shards = self.wanted_shards > 1 || self.cache.shard().is_some();
-        let is_wanted = options.invite == Some(true) || options.invitation_secret.is_some();
-
-        if self.region.is_release_too_old {
-            Some("the nodes run a release without standby regions; change spec.version")
-        } else if has_shards && is_wanted && !self.is_paired() {
-            Some("a cache with shards cannot be paired with another region; remove spec.region")
-        } else {
-            None
-        }
-    }
-
-    /// Whether the spec asks for shards, which a standby cannot follow. Reports that as a problem.
-    pub(crate) fn refuses_shards(&mut self) -> bool {
-        let is_refused = self.is_paired() && self.wanted_shards > 1;
-        if is_refused {
-            let text = "a cache that is paired with another region cannot have shards; remove \
-                        spec.shards, or set the annotation pontoon.dev/detach and remove \
-                        spec.region";
-            self.problems.push(text.into());
-        }
-        is_refused
+        let text = "the nodes run a release without standby regions; change spec.version";
+        self.region.is_release_too_old.then_some(text)
     }
 }

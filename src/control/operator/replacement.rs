@@ -2,7 +2,8 @@
 //! another region: a new cluster loads the data beside the previous one, whose volumes are kept.
 //!
 //! `restore` and `region::copy` choose the source. A single cluster takes effect when its first node
-//! serves. In a restore of all shards, each waits for the verdict of `shards::restore` instead.
+//! serves. In a copy, and in a restore of all shards, each waits for the verdict of `shards::restore`
+//! instead.
 //!
 //! Invariants:
 //! - The new cluster starts with one node. The planner then adds the others.

@@ -1,6 +1,9 @@
 //! Runs a cache with shards. The user's `Cache` is shard 0, and owns one `Cache` for each other
 //! shard, which is reconciled like any other.
 //!
+//! - `archive` has all shards archive their logs.
+//! - `copy` gives all shards of a standby region their data, and `follow` gives it as many shards as
+//!   its source.
 //! - `coverage` checks that restored shards have all slots.
 //! - `directory` gives the nodes the addresses of all shards.
 //! - `reshard` changes their number.
@@ -11,8 +14,11 @@
 //! Invariants: all shards have the CA and the password of shard 0, which alone applies passwords
 //! and settings. Once shard 0 has served, a shard that has lost its volumes is never created again.
 
+mod archive;
+mod copy;
 mod coverage;
 mod directory;
+mod follow;
 mod legacy_restore;
 mod report;
 mod reshard;
@@ -30,13 +36,16 @@ use serde_json::{Value, json};
 use pontoon_kube::Cache;
 use pontoon_kube::names::{DECRYPT, INITIAL_ALLOW_LIST, Names, SPREAD_CLIENTS, label, request};
 
+pub(crate) use self::archive::ArchiveRequest;
+pub(crate) use self::copy::JointCopy;
 pub(crate) use self::coverage::SlotCheck;
 pub(crate) use self::legacy_restore::ShardRestore;
 pub(crate) use self::reshard::{Layout, Memory, Primary, as_it_exists};
 pub(crate) use self::restore::{JointRestore, RestorePart};
 use crate::context::{Context, names};
-use crate::owned::{self, Kind, OwnSecret, data_of};
+use crate::owned::{self, Data, Kind, OwnSecret, data_of};
 use crate::reconcile::Pass;
+use crate::state::State;
 use crate::{certificates, passwords};
 
 /// The annotations that the other shards get from shard 0.
@@ -113,6 +122,7 @@ impl Pass<'_> {
         let has_replaced = self.state.previous.is_some() || !self.state.kept.is_empty();
         let is_new = !self.state.has_served && !has_replaced;
         let is_added = self.state.layout.is_added(number);
+        let is_copied = self.state.joint_copy().is_some();
         let has_volumes = || {
             ctx.stores.claims.state().iter().any(|claim| {
                 claim.namespace() == cache.namespace()
@@ -124,7 +134,7 @@ impl Pass<'_> {
             })
         };
         ensure!(
-            before.is_some() || is_new || is_added || has_volumes(),
+            before.is_some() || is_new || is_added || is_copied || has_volumes(),
             "the Cache {name} was deleted, and a new one would have no data; create another Cache \
              with spec.restore.cache: {service}, within seven days"
         );
@@ -149,21 +159,65 @@ impl Pass<'_> {
         Ok(())
     }
 
+    /// Starts the first cluster of a shard other than 0. That of a standby region has no nodes until
+    /// it is told what to copy. Returns false while the state of shard 0 does not list the shard.
+    pub(crate) async fn create_shard(&mut self) -> anyhow::Result<bool> {
+        let first = self.first_state();
+        let Some(first) = first.filter(|first| self.own_number() < first.layout.count()) else {
+            self.doing = Some("waiting for shard 0".into());
+            self.is_busy = true;
+            return Ok(false);
+        };
+
+        if first.region.is_standby() {
+            self.state.start_cluster();
+        } else {
+            self.state.bootstrap(self.plan, &self.volume());
+        }
+        self.save().await.map(|()| true)
+    }
+
+    pub(crate) fn own_number(&self) -> u16 {
+        self.cache.shard().map_or(0, |own| own.number)
+    }
+
+    /// The state of shard 0. At another shard, it may be outdated or unknown.
+    pub(crate) fn first_state(&self) -> Option<State> {
+        if !is_derived(self.cache) {
+            return Some(self.state.clone());
+        }
+        State::watched(self.ctx, self.ctx.shards_of(self.cache).first()?.as_ref()?)
+    }
+
+    /// The watched state of each shard from 1 on, with its number.
+    pub(crate) fn other_states(&self) -> Vec<(u16, Option<State>)> {
+        let shards = (0..).zip(self.ctx.shards_of(self.cache)).skip(1);
+        let state_of = |shard: Option<Arc<Cache>>| State::watched(self.ctx, &*shard?);
+        shards
+            .map(|(number, shard)| (number, state_of(shard)))
+            .collect()
+    }
+
+    /// Triggers a pass over each shard.
+    pub(crate) fn wake_shards(&self) {
+        for shard in self.ctx.shards_of(self.cache).iter().flatten() {
+            self.ctx.wake(shard);
+        }
+    }
+
+    /// At a shard other than 0, the content of the Secret `NAME-keys` of shard 0.
+    pub(crate) fn first_keys(&self) -> Option<Data> {
+        let first = self.ctx.shards_of(self.cache).into_iter().next()??;
+        let mut owners = self.cache.owner_references().iter();
+        owners.find(|owner| Some(&owner.uid) == first.metadata.uid.as_ref())?;
+
+        let key = ObjectRef::new(&names(&first).keys()).within(names(&first).namespace);
+        Some(data_of(&*self.ctx.stores.secrets.get(&key)?))
+    }
+
     /// Copies the CA and the passwords of shard 0 into the `keys` of another shard.
     pub(crate) async fn inherit_keys(&self, keys: &mut OwnSecret) -> anyhow::Result<()> {
-        let shards = self.ctx.shards_of(self.cache);
-        let first = shards.first().cloned().flatten();
-        let is_owner = |first: &Arc<Cache>| {
-            let mut owners = self.cache.owner_references().iter();
-            owners.any(|owner| Some(&owner.uid) == first.metadata.uid.as_ref())
-        };
-        let secret = first.filter(is_owner).and_then(|first| {
-            let name = names(&first).keys();
-            self.ctx
-                .stores
-                .secrets
-                .get(&ObjectRef::new(&name).within(names(&first).namespace))
-        });
+        let secret = self.first_keys();
 
         // Without shard 0, a shard that has run continues with what it has.
         if secret.is_none() && !keys.get(passwords::KEY).is_empty() {
@@ -174,7 +228,7 @@ impl Pass<'_> {
             ..names(self.cache)
         };
         let missing = || format!("waiting for the Secret {} of shard 0", first.keys());
-        let data = data_of(&*secret.with_context(missing)?);
+        let data = secret.with_context(missing)?;
         for key in certificates::AUTHORITY.into_iter().chain([passwords::KEY]) {
             keys.set(key, data.get(key).with_context(missing)?);
         }

@@ -23,7 +23,7 @@ use pontoon_kube::status::RestoreReport;
 
 use crate::context::{Context, names};
 use crate::owned::{self, Kind};
-use crate::shards::{JointRestore, Layout, RestorePart, ShardRestore};
+use crate::shards::{JointCopy, JointRestore, Layout, RestorePart, ShardRestore};
 use crate::{encryption, region};
 
 const VERSION: u32 = 1;
@@ -77,7 +77,7 @@ pub(crate) struct State {
     /// At shard 0, the shards that exist.
     #[serde(skip_serializing_if = "Layout::is_default")]
     pub layout: Layout,
-    /// At shard 0, the restore of all shards that is in progress.
+    /// At shard 0, the restore or the copy of all shards that is in progress.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub joint_restore: Option<JointRestore>,
     /// This shard's part in it. Meanwhile, only its verdict ends `previous`, and no backup starts.
@@ -179,6 +179,11 @@ impl State {
     /// Whether the cluster must not serve, because the restore of all shards may be rolled back.
     pub(crate) fn is_held(&self) -> bool {
         self.restore_part.as_ref().is_some_and(RestorePart::is_held)
+    }
+
+    /// At shard 0, the copy of another region that is in progress.
+    pub(crate) fn joint_copy(&self) -> Option<&JointCopy> {
+        self.joint_restore.as_ref()?.copy.as_ref()
     }
 
     /// Gives up the cluster that a restore has replaced, unless other shards may still fail.

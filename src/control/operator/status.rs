@@ -90,7 +90,10 @@ impl Pass<'_> {
             &own_old,
             (archiving.ok, archiving.reason, archiving.message),
         );
-        let is_unobserved = self.observed.service.nodes.is_empty() && !old.nodes.is_empty();
+        // A shard has no nodes while it waits for its turn in a copy.
+        let has_no_nodes = !self.state.cluster.is_empty() && self.state.nodes.is_empty();
+        let is_unobserved =
+            self.observed.service.nodes.is_empty() && !old.nodes.is_empty() && !has_no_nodes;
         if is_unobserved && (error.is_some() || cache.shard().is_some()) {
             status = Self::unobserved(&own_old, status);
         }

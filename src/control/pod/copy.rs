@@ -1,4 +1,4 @@
-//! Creates the first node of a standby region from a copy of its source.
+//! Creates the first node of a standby region, or of one of its shards, from a copy of its source.
 //!
 //! Invariant: a copy can be interrupted at any point and repeated. The node is built in a staging
 //! directory, which is then renamed.
@@ -13,15 +13,17 @@ use tokio::time::{Instant, sleep};
 use pontoon_common::transfer::Meter;
 use pontoon_common::{background, fs};
 use pontoon_config::{MAXMEMORY_PERCENT, maxmemory};
-use pontoon_kube::launch::{RegionCopy, path};
+use pontoon_control::shards::SHARDS_MAX;
+use pontoon_kube::launch::{CopiedPart, CopiedSource, RegionCopy, Restored, path};
 use pontoon_net::region_link::FILE_NAME;
 use pontoon_proto::RegionStatus;
 use pontoon_raft::force_recover::seed::{Disk, NewCluster};
 use pontoon_region::connector::LinkFile;
-use pontoon_region::copy::{Checkpoint, Download, Error};
+use pontoon_region::copy::{Checkpoint, Download, Error, Wanted};
 
 use crate::pod::Pod;
 use crate::restore::Progress;
+use crate::volume;
 
 /// The directory on the volume in which the copy is downloaded, and the node is built.
 const STAGING: &str = "copying";
@@ -44,9 +46,9 @@ pub(crate) async fn take(
     let _scratch = pontoon_disk_key::unlock_scratch(&staging.join(CHECKPOINT), keys.is_some());
 
     let mut give_up_at = None;
-    let checkpoint = loop {
+    let (checkpoint, source) = loop {
         let error = match download(pod, request, &staging, progress).await {
-            Ok(checkpoint) => break checkpoint,
+            Ok(downloaded) => break downloaded,
             Err(error) => error,
         };
 
@@ -65,11 +67,16 @@ pub(crate) async fn take(
         id: pod.launch.cluster.clone(),
         members: [(pod.launch.id, pod.member())].into(),
     };
+    let restored = Restored {
+        source: Some(source),
+        ..Restored::default()
+    };
     let dir = pod.data_dir();
     background::blocking(move || {
         let built = staging.join("node");
         let _unlocked = pontoon_disk_key::unlock(&built, keys.as_ref())?;
         checkpoint.seed(&cluster, vec![Disk::at(&built)])?;
+        volume::record(&built, &cluster.id, restored)?;
         fs::put(&built, &dir).with_context(|| format!("cannot create {}", dir.display()))?;
         remove(&staging)
     })
@@ -89,7 +96,7 @@ async fn download(
     request: &RegionCopy,
     staging: &Path,
     progress: &Progress,
-) -> anyhow::Result<Checkpoint> {
+) -> anyhow::Result<(Checkpoint, CopiedSource)> {
     remove(staging)?;
     std::fs::create_dir(staging).with_context(|| format!("cannot create {}", staging.display()))?;
 
@@ -99,9 +106,25 @@ async fn download(
         peer: request.peer.clone(),
         ..RegionStatus::default()
     };
-    let download = Download::start(&link, &replaced).await?;
+    let wanted = match request.part {
+        CopiedPart::Unsharded => Wanted::Unsharded,
+        CopiedPart::First => Wanted::First,
+        CopiedPart::Other { number, generation } => Wanted::Other { number, generation },
+        CopiedPart::Added { number, generation } => Wanted::Added { number, generation },
+    };
+    let download = Download::start_shard(&link, &replaced, wanted).await?;
+
     let sizes = &download.sizes;
     check_memory(pod.launch.memory_mib, sizes.memory_bytes, sizes.data_bytes)?;
+    ensure!(
+        sizes.shards <= SHARDS_MAX.into(),
+        "the source has {} shards; upgrade the standby",
+        sizes.shards
+    );
+    let source = CopiedSource {
+        shards: u16::try_from(sizes.shards.max(1))?,
+        generation: sizes.generation,
+    };
 
     let meter = Meter::default();
     let report = async {
@@ -111,7 +134,7 @@ async fn download(
         }
     };
     tokio::select! {
-        done = download.finish(staging.join(CHECKPOINT), &meter) => Ok(done?),
+        done = download.finish(staging.join(CHECKPOINT), &meter) => Ok((done?, source)),
         never = report => never,
     }
 }

@@ -141,7 +141,7 @@ async fn publishing<T>(
 }
 
 /// Reports that the volume is ready, and answers `LOADING` until the operator has accepted the
-/// restore of all shards. Until then, a rollback would discard what clients write.
+/// restore or copy of all shards. Until then, a rollback would discard what clients write.
 pub(crate) async fn hold(
     pod: &Pod,
     config: &config::Node,
@@ -305,6 +305,7 @@ async fn stage(
         time_ms: done.time_ms,
         damaged_files: inventory.problems().len(),
         slots: (pod.launch.is_shard || shard.own.is_some()).then(|| shard.encode()),
+        source: None,
     };
     Ok((restored, installed))
 }
@@ -350,6 +351,7 @@ fn recover(
         time_ms: survivor.time_ms,
         damaged_files: 0,
         slots: None,
+        source: None,
     };
     volume::record(dir, cluster, restored.clone())?;
     Ok((restored, installed))

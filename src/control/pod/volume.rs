@@ -270,6 +270,7 @@ mod tests {
             time_ms: 0,
             damaged_files: 0,
             slots: None,
+            source: None,
         };
         record(&pod.data_dir(), "c-0", point(5)).unwrap();
         assert_eq!(offline(&pod), Ok(Preparation::Recover { from: "c-0" }));

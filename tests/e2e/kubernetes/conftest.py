@@ -89,6 +89,17 @@ def namespace(operator, bare_namespace):
 
 
 @pytest.fixture
+def far(kube, namespace):
+    """A second namespace. Afterwards, the sources in both may be deleted."""
+    other = Namespace(kube)
+    yield other
+    for each in (namespace, other):
+        each.kubectl("annotate", "caches", "--all", "pontoon.dev/allow-deletion=true", check=False)
+    print(other.dump())
+    other.remove()
+
+
+@pytest.fixture
 def figure(record_property):
     """figure(text) reports a measurement at the end of the run."""
     return lambda text: record_property("figure", str(text))

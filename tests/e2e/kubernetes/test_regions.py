@@ -9,23 +9,12 @@ import pytest
 import redis
 
 from kube.api import ApiError, wait_for
-from kube.caches import Namespace, column
+from kube.caches import column
 from kube.layout import PLANE_IP
 from kube.writer import model_of
 from regions import dev
 
 INVITATION = "invitation.json"
-
-
-@pytest.fixture
-def far(kube, namespace):
-    """A second namespace. Afterwards, the sources in both may be deleted."""
-    other = Namespace(kube)
-    yield other
-    for each in (namespace, other):
-        each.kubectl("annotate", "caches", "--all", "pontoon.dev/allow-deletion=true", check=False)
-    print(other.dump())
-    other.remove()
 
 
 def region(cache):
@@ -330,12 +319,9 @@ def test_only_the_source_applies_its_settings_and_password(namespace, far):
 
 
 @pytest.mark.long
-def test_a_detached_pair_becomes_two_caches_and_shards_are_refused(kube, namespace, far):
+def test_a_detached_pair_becomes_two_caches(kube, namespace, far):
     east, west = new_pair(namespace, far)
     invitation = invitation_of(east)
-    east.change(shards=2)
-    wait_message(east, "cannot have shards")
-    east.change(shards=None)
 
     # Removing the field withdraws only the invitation.
     east.change(region=None)
@@ -362,13 +348,12 @@ def test_a_detached_pair_becomes_two_caches_and_shards_are_refused(kube, namespa
 
     # A standby waits for a usable invitation.
     late = far.new_cache("late", "startup", shards=2, region={"invitationSecret": "late"})
-    wait_for("the refusal", lambda: late.condition("Replicating")["reason"] == "Unsupported")
-    late.change(shards=None)
     wait_message(late, "cannot use the Secret late")
     far.put_secret("late", {"file": invitation})
     wait_message(late, "waiting for the source")
     far.put_secret("late", {"file": invitation_of(east)})
     wait_following(east, late, 1)
+    assert not late.status().get("shards")
 
     kube.api.delete("namespaces", namespace.name)
     wait_for("the deletion", lambda: not kube.api.get("namespaces", namespace.name))
@@ -382,7 +367,7 @@ def test_a_copy_that_fails_leaves_the_standby_with_its_data(namespace, far):
     east.command("SET", "key", "replicated")
     for number in range(200):
         east.command("SET", number, "x" * 2**20)
-    wait_message(west, "give it at least the source's spec.memory")
+    wait_message(west, "raise the standby's spec.memory")
 
     before = west.status()["clusterId"]
     assert not ask(west, "resync")

@@ -1365,7 +1365,9 @@ spec:
                 description: >-
                   The number of shards, 1 to 16, each with the plan's nodes and memory. This
                   Cache is shard 0, and the operator creates NAME-shard-N for the others. The default
-                  is 1. A change moves keys while the cache stays available.
+                  is 1. A change moves keys while the cache stays available. A standby region has
+                  its source's number instead, and keeps that after a promotion until this field
+                  changes.
                 format: int64
                 maximum: 16
                 minimum: 1
@@ -1730,6 +1732,11 @@ spec:
                         format: int64
                         minimum: 0
                         type: integer
+                      time:
+                        description: >-
+                          With shards, the time for spec.restore.time, which is used instead of the
+                          timeline.
+                        type: string
                       timeline:
                         description: Its archive, for spec.restore.timeline of a new cache.
                         type: string

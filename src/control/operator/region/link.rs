@@ -24,6 +24,8 @@ use crate::reconcile::Pass;
 /// The keys in the Secret `NAME-keys` of this cache's end of the link, and of the invited end.
 const OWN_END: &str = "region-link";
 const INVITED_END: &str = "region-link-invited";
+/// The key in that Secret of the nodes' link file, which the other shards read there.
+const SHARED_FILE: &str = "region-link-file";
 /// The annotation of a pod with the version of its Secret, while that has a link file.
 const LINK_VERSION: &str = "pontoon.dev/link-version";
 
@@ -34,6 +36,7 @@ fn read_end(keys: &OwnSecret, key: &str) -> Option<Link> {
 pub(super) fn remove_link(keys: &mut OwnSecret) {
     keys.remove(OWN_END);
     keys.remove(INVITED_END);
+    keys.remove(SHARED_FILE);
 }
 
 /// Reads the invitation in a user's Secret. `kubectl create secret --from-file` names the key after
@@ -78,7 +81,7 @@ impl Pass<'_> {
     pub(crate) async fn ensure_link(&mut self, keys: &mut OwnSecret) -> anyhow::Result<()> {
         if self.is_copy() {
             remove_link(keys);
-        } else if self.state.is_copying() && self.state.previous.is_none() {
+        } else if self.is_first_copy() {
             self.accept_invitation(keys).await?;
         } else if self.state.region.role == Role::None {
             self.offer_link(keys)?;
@@ -93,7 +96,27 @@ impl Pass<'_> {
             }
             json!(link).to_string()
         });
+
+        if let Some(text) = &self.region.link_file
+            && text != keys.get(SHARED_FILE)
+        {
+            keys.set(SHARED_FILE, text);
+            keys.save(self.ctx, self.cache).await?;
+            self.wake_shards();
+        }
         Ok(())
+    }
+
+    /// At a shard other than 0, takes the link file of shard 0.
+    pub(crate) fn inherit_link(&mut self) {
+        let keys = self.first_keys().filter(|_| !self.is_copy());
+        self.region.link_file = keys.and_then(|mut keys| keys.remove(SHARED_FILE));
+    }
+
+    fn is_first_copy(&self) -> bool {
+        let state = &self.state;
+        let has_replaced = state.previous.is_some() || !state.kept.is_empty();
+        state.is_copying() && !has_replaced && state.region.generation == 0
     }
 
     /// Takes the link and the password from the invitation. This is repeated until the first copy

@@ -13,6 +13,7 @@ use super::Role;
 use crate::advice::WORDING;
 use crate::context::names;
 use crate::reconcile::Pass;
+use crate::shards::is_derived;
 use crate::status::Verdict;
 
 /// The reason of the condition until a standby has followed for the first time.
@@ -33,13 +34,13 @@ impl Pass<'_> {
             self.state.cluster.is_empty() && self.region_options().invitation_secret.is_some();
         let off = |reason, message: &str| Some((false, reason, message.into()));
 
-        if !self.is_paired() && !is_inviting && !is_new_standby {
+        if !self.is_paired() && !is_inviting && !is_new_standby || is_derived(self.cache) {
             return None;
         }
         if let Some(obstacle) = self.region_obstacle() {
             return off(UNSUPPORTED, obstacle);
         }
-        if self.state.is_copying() || is_new_standby {
+        if self.state.is_copying() || self.state.joint_copy().is_some() || is_new_standby {
             return off("Copying", "the cache is taking a copy of its source");
         }
         if record.role != Role::Standby && !record.has_followed && record.generation <= 1 {
@@ -100,7 +101,8 @@ impl Pass<'_> {
 
     pub(crate) fn region_report(&self) -> Option<RegionReport> {
         let record = &self.state.region;
-        if self.replicating().is_none() && record.requests.last.is_none() {
+        let is_involved = self.replicating().is_some() || record.requests.last.is_some();
+        if !is_involved || is_derived(self.cache) {
             return None;
         }
 

@@ -21,6 +21,7 @@ use super::{Role, link};
 use crate::advice::WORDING;
 use crate::owned::OwnSecret;
 use crate::reconcile::Pass;
+use crate::shards::is_derived;
 
 /// How long a planned promotion may wait for the standby to catch up and take over.
 const PROMOTION_TIMEOUT: Duration = Duration::from_secs(30);
@@ -59,7 +60,7 @@ impl Kind {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Request {
+pub(crate) struct Request {
     kind: Kind,
     value: String,
 }
@@ -141,7 +142,7 @@ impl Ledger {
 }
 
 impl Pass<'_> {
-    pub(super) fn pending_request(&self) -> Option<Request> {
+    pub(crate) fn pending_request(&self) -> Option<Request> {
         self.state.region.requests.pending(self.cache.annotations())
     }
 
@@ -170,16 +171,25 @@ impl Pass<'_> {
         let Some(request) = self.pending_request() else {
             return Ok(());
         };
+        // The request waits until the copy has been undone.
+        if self.is_copy_overruled() {
+            return Ok(());
+        }
         if let Some(why) = self.request_obstacle() {
             return self.refuse_request(&request, why.into()).await;
         }
 
         self.is_busy = true;
         let annotation = request.kind.annotation();
-        let Some(status) = self.region.status.clone() else {
+        let status = self.region.status.clone();
+        let Some(status) = status.filter(|_| self.have_listed_shards_primaries()) else {
             self.doing = Some(format!("{annotation} is waiting for a primary"));
             return Ok(());
         };
+        if self.has_outdated_list(&status) {
+            self.doing = Some(format!("{annotation} is waiting for the list of shards"));
+            return Ok(());
+        }
 
         let ledger = &mut self.state.region.requests;
         let step = ledger.start(&request, &self.state.cluster, status.generation);
@@ -213,9 +223,11 @@ impl Pass<'_> {
     fn request_obstacle(&self) -> Option<&'static str> {
         if self.region.is_release_too_old {
             self.region_obstacle()
+        } else if is_derived(self.cache) {
+            Some("this Cache is one shard; set the annotation on the Cache in spec.shardOf")
         } else if self.is_copy() || self.cache.spec.stopped == Some(true) {
             Some("the cache is stopped; start it first")
-        } else if !self.state.has_served {
+        } else if !self.state.has_served || self.state.joint_restore.is_some() {
             Some("the cache is being created, restored or copied, and has no data yet")
         } else {
             None
@@ -287,6 +299,7 @@ impl Pass<'_> {
             Kind::Detach => {
                 link::remove_link(keys);
                 keys.save(self.ctx, self.cache).await?;
+                self.wake_shards();
                 self.state.region.has_followed = false;
                 let text = "the cache has no standby region, and the link is revoked";
                 (reason::DETACHED, text.into())

@@ -1,15 +1,19 @@
-//! Carries out a resync of a standby that has no primary, as after the loss of its disk key.
+//! Carries out a resync of a standby that lacks a primary in any shard, as after the loss of its
+//! disk key.
 //!
 //! Invariants: a cache that may have been the source is never replaced this way. A volume that may
 //! hold the only copy of a write is kept until a user deletes it.
 
 use std::time::{Duration, Instant};
 
+use pontoon_backup::now_ms;
 use pontoon_common::time::stamp;
 use pontoon_kube::region::Unreplicated;
 
 use super::{Record, Role};
+use crate::backups::GRACE_MS;
 use crate::reconcile::Pass;
+use crate::shards::JointCopy;
 
 /// How long a resync waits for an election, before it does without a primary.
 const ELECTION_TIMEOUT: Duration = Duration::from_secs(20);
@@ -39,7 +43,9 @@ fn obstacle(record: &Record, has_link: bool, awaits_disk_key: bool) -> Option<&'
 impl Pass<'_> {
     /// Starts a new copy if a resync has waited for a primary in vain. Returns whether it has.
     pub(super) async fn rebuild_if_requested(&mut self) -> anyhow::Result<bool> {
-        let is_down = self.observed.primary().is_none() && self.restore_request().is_none();
+        let has_primaries =
+            self.observed.primary().is_some() && self.have_listed_shards_primaries();
+        let is_down = !has_primaries && self.restore_request().is_none();
         let Some(request) = self.pending_resync().filter(|_| is_down) else {
             self.memory.region.resync_waiting_since = None;
             return Ok(false);
@@ -59,33 +65,45 @@ impl Pass<'_> {
             return Ok(false);
         }
 
-        let cause = format!(", because the cache has no primary{}", self.keep_volume());
+        let copy = JointCopy {
+            can_return: !has_lost_majority || self.cache.shard().is_some(),
+            kept_until_ms: Some(if self.state.region.is_superseded {
+                NEVER_MS
+            } else {
+                now_ms() + GRACE_MS
+            }),
+            source: None,
+        };
+        let remark = copy.kept_until_ms.and_then(|ms| self.keep_volume_until(ms));
+        if remark.is_some() && self.state.region.is_superseded {
+            self.state.region.unreplicated = Some(Unreplicated {
+                node: self.state.kept.last().map(|kept| kept.node.id),
+                kept_until: stamp(NEVER_MS),
+                ..Unreplicated::default()
+            });
+        }
+
+        let remark = remark.unwrap_or_default();
+        let cause = format!(", because the cache has no primary{remark}");
         self.state.region.requests.answer(&request, None);
-        self.start_copy(!has_lost_majority, cause).await?;
+        self.start_copy(copy, cause).await?;
         Ok(true)
     }
 
     /// Keeps a volume whose log may not be archived. Returns text to append to the copy's event.
-    fn keep_volume(&mut self) -> String {
-        let Some(remark) = self.keep_unarchived_volume() else {
-            return String::new();
-        };
-        let record = &mut self.state.region;
-        let Some(kept) = self.state.kept.last_mut().filter(|_| record.is_superseded) else {
-            return remark;
-        };
+    pub(crate) fn keep_volume_until(&mut self, until_ms: u64) -> Option<String> {
+        let remark = self.keep_unarchived_volume()?;
+        let kept = self.state.kept.last_mut()?;
+        kept.until_ms = until_ms;
+        if until_ms != NEVER_MS {
+            return Some(remark);
+        }
 
-        kept.until_ms = NEVER_MS;
-        record.unreplicated = Some(Unreplicated {
-            timeline: None,
-            node: Some(kept.node.id),
-            kept_until: stamp(NEVER_MS),
-        });
-        format!(
+        Some(format!(
             "; the volume of node {} may hold writes that the new source lacks, and is kept for \
              spec.restoreInPlace.node until you delete its claim",
             kept.node.id
-        )
+        ))
     }
 }
 

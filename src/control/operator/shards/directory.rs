@@ -87,6 +87,16 @@ impl Pass<'_> {
                 .for_each(|(_, suffix)| secret.remove(&key_of(number, suffix)));
         }
 
+        // A forced promotion needs every listed shard, so a standby lists none before its copy.
+        let first = self
+            .first_state()
+            .filter(|first| first.joint_restore.is_none());
+        if let Some(first) = first.filter(|first| first.region.follows_shards)
+            && own.number < first.layout.established()
+        {
+            entries.truncate(first.layout.established().into());
+        }
+
         // A shard that is being added must not delay the repairs of one that runs.
         let known = entries
             .iter()
@@ -108,7 +118,7 @@ impl Pass<'_> {
         secret.set(path::SHARD_DIRECTORY, &text);
         secret.save(ctx, cache).await?;
         if text != before {
-            shards.iter().flatten().for_each(|shard| ctx.wake(shard));
+            self.wake_shards();
             return Ok(true);
         }
 

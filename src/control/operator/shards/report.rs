@@ -39,7 +39,11 @@ impl Pass<'_> {
             self.merge_shards(own, status);
         }
 
-        if self.state.joint_restore.is_some() {
+        if self.state.joint_copy().is_some() {
+            if self.should_run() {
+                status.phase = "Restoring".into();
+            }
+        } else if self.state.joint_restore.is_some() {
             status.phase = "Restoring".into();
             let restore = status.restore.get_or_insert_default();
             restore.index = None;
@@ -99,7 +103,9 @@ impl Pass<'_> {
 
         for (number, shard) in (1..).zip(&others) {
             // A shard that is being added does not keep the cache from serving.
-            if !self.state.layout.is_added(number) || shard.phase != "Starting" {
+            let is_starting = shard.phase == "Starting"
+                || shard.phase == "Restoring" && self.state.joint_restore.is_none();
+            if !self.state.layout.is_added(number) || !is_starting {
                 merge(status, number, shard);
             }
         }

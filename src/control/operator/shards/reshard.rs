@@ -18,7 +18,7 @@ use pontoon_backup::now_ms;
 use pontoon_control::shards::{SHARDS_MAX, id_of};
 use pontoon_kube::Cache;
 use pontoon_kube::names::deletion::ACCEPT_LOSS;
-use pontoon_kube::names::{label, reason, request};
+use pontoon_kube::names::{label, reason};
 use pontoon_net::shard_status::Status;
 use pontoon_net::tls::peer::Credentials;
 use pontoon_reconciler::Wording;
@@ -27,7 +27,7 @@ use pontoon_reconciler::resharding::{
 };
 use pontoon_resp::slot;
 
-use super::{SlotCheck, is_derived};
+use super::{ArchiveRequest, SlotCheck, is_derived};
 use crate::advice::WORDING;
 use crate::context::names;
 use crate::owned::Kind;
@@ -36,7 +36,6 @@ use crate::state::State;
 
 /// It is short, because a shard on a lost machine must not delay the repairs of shard 0.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
-const ARCHIVE_RETRY_DELAY: Duration = Duration::from_secs(10);
 /// How long the result of a check of the shards counts. Each check measures all keys.
 const CHECK_LIFETIME: Duration = Duration::from_secs(30);
 /// A restore has made the option stale; see [`Layout::has_stale_evict`].
@@ -77,8 +76,8 @@ pub(crate) struct Memory {
     checking: Option<JoinHandle<Verdict>>,
     checked: Option<Verdict>,
     driver: Driver,
-    /// The occasion and the value of the last request to archive, and when it was made.
-    archive_request: Option<(Occasion, String, Instant)>,
+    /// The last request to archive, and its occasion.
+    archive_request: Option<(Occasion, ArchiveRequest)>,
     /// The owner of each slot, as a shard has last reported it.
     pub(super) owners: Option<Vec<u8>>,
 }
@@ -100,10 +99,12 @@ pub(crate) struct Primary {
 
 impl Layout {
     pub(crate) fn of_new(cache: &Cache) -> Layout {
+        let region = cache.spec.region.as_ref();
+        let is_standby = region.is_some_and(|region| region.invitation_secret.is_some());
         let count = cache
             .spec
             .shards
-            .filter(|_| !is_derived(cache))
+            .filter(|_| !is_derived(cache) && !is_standby)
             .unwrap_or(1);
         // The backups may be from the middle of a change, which then goes on.
         let change = (count > 1 && cache.spec.restore.is_some()).then_some(Change {
@@ -149,8 +150,38 @@ impl Layout {
         !self.is_default()
     }
 
-    fn count(&self) -> u16 {
+    pub(super) fn count(&self) -> u16 {
         self.others + 1
+    }
+
+    /// The number of shards, without those that are being added.
+    pub(crate) fn established(&self) -> u16 {
+        let established = self.change.map(|change| change.established);
+        established.unwrap_or(u16::MAX).min(self.count())
+    }
+
+    /// Gives a standby region `count` shards, of which the first `established` have their data, as a
+    /// change that has not ended. The source decides when shard 0 gets or loses its slot map.
+    pub(super) fn follow(&mut self, established: u16, count: u16) {
+        self.others = count - 1;
+        self.change = Some(Change {
+            goal: count,
+            established,
+            is_converted: true,
+            moved_ms: None,
+        });
+    }
+
+    /// Like [`Layout::follow`] with all shards established, unless the cache has them already.
+    pub(super) fn keep(&mut self, count: u16) {
+        if self.change.is_some() || count != self.count() {
+            self.follow(count, count);
+        }
+    }
+
+    pub(super) fn end_change(&mut self) {
+        self.change = None;
+        self.changed_ms = Some(now_ms());
     }
 
     pub(super) fn goal(&self) -> Option<u16> {
@@ -202,6 +233,11 @@ impl Layout {
     }
 }
 
+/// Whether a copy of another region has left a shard without nodes, but with a retained volume.
+fn keeps_own_writes(state: State) -> bool {
+    state.nodes.is_empty() && state.kept.iter().any(|kept| now_ms() < kept.until_ms)
+}
+
 /// Returns `cache` with the number of shards that its `state` records.
 pub(crate) fn as_it_exists(cache: Arc<Cache>, state: Option<&State>) -> Arc<Cache> {
     let recorded = state.filter(|state| !state.cluster.is_empty() && !is_derived(&cache));
@@ -223,13 +259,21 @@ impl Pass<'_> {
         is_recorded && self.cache.spec.shards.unwrap_or(1) != self.state.layout.count()
     }
 
-    /// Takes the next step toward the number of shards in the spec.
+    /// Takes the next step toward the wanted number of shards.
     pub(crate) async fn reshard(&mut self) -> anyhow::Result<()> {
         self.publish_primary();
+        let before = self.state.layout.clone();
+        if self.follow_shards().await? {
+            if self.state.layout != before {
+                self.memory.resharding = Memory::default();
+            }
+            return Ok(());
+        }
+
         self.state.layout.has_stale_evict &= self.may_evict();
         let layout = self.state.layout.clone();
         let goal = layout.goal().unwrap_or(layout.count());
-        let is_idle = layout.change.is_none() && goal == self.wanted_shards;
+        let is_idle = layout.change.is_none() && goal == self.wanted_shards();
         let lacks_slots = matches!(self.state.slot_check, Some(SlotCheck::Failed(_)));
         let is_restoring = self.state.joint_restore.is_some();
         if is_derived(self.cache) || is_idle || lacks_slots || is_restoring || !self.should_run() {
@@ -240,7 +284,7 @@ impl Pass<'_> {
         let is_ending = layout
             .change
             .is_some_and(|change| change.moved_ms.is_some());
-        if goal != self.wanted_shards && !is_ending {
+        if goal != self.wanted_shards() && !is_ending {
             self.begin().await?;
         }
         if self.state.layout.change.is_some() && !self.has_outdated_layout() {
@@ -272,7 +316,7 @@ impl Pass<'_> {
 
     /// Records the new goal, unless it is refused or must be checked further.
     async fn begin(&mut self) -> anyhow::Result<()> {
-        let goal = self.wanted_shards;
+        let goal = self.wanted_shards();
         if !self.admit_goal(goal).await? {
             return Ok(());
         }
@@ -353,7 +397,7 @@ impl Pass<'_> {
                 SURVEY_TIME
             },
             is_changing: layout.change.is_some(),
-            supports_standby: false,
+            supports_standby: true,
             wording: WORDING,
         };
         let generation = self.cache.metadata.generation;
@@ -398,47 +442,17 @@ impl Pass<'_> {
 
     /// Requests that all shards archive their logs, and returns whether they have done so since the
     /// first call for this `occasion`.
-    async fn is_archived(&mut self, occasion: Occasion) -> anyhow::Result<bool> {
-        let reported = match &self.memory.status {
-            Some((status, _)) => status
-                .backup
-                .clone()
-                .and_then(|backup| backup.archive_request),
-            None => None,
-        };
-        if let Some((requested, value, at)) = &self.memory.resharding.archive_request
-            && *requested == occasion
-        {
-            if let Some(result) = reported.as_ref().filter(|result| result.value == *value) {
-                let Some(why) = &result.error else {
-                    return Ok(true);
-                };
-                self.problems
-                    .push(format!("the change of the shards cannot archive: {why}"));
-            }
-            if at.elapsed() < ARCHIVE_RETRY_DELAY {
-                return Ok(false);
-            }
-        }
-
-        // A pending request may be a user's, who awaits its result. A report truncates the value.
-        let last = self.cache.annotations().get(request::ARCHIVE);
-        if last.is_some_and(|last| reported.is_none_or(|result| !last.starts_with(&result.value))) {
-            return Ok(false);
-        }
-
-        let value = format!("resharding-{}", now_ms());
-        let patch = json!({ "metadata": { "annotations": { request::ARCHIVE: value } } });
-        self.ctx
-            .patch(self.cache, Kind::Cache, names(self.cache).cache, patch)
-            .await?;
-        self.memory.resharding.archive_request = Some((occasion, value, Instant::now()));
-        Ok(false)
+    pub(super) async fn is_archived(&mut self, occasion: Occasion) -> anyhow::Result<bool> {
+        let last = self.memory.resharding.archive_request.take();
+        let mut last = last.filter(|(at, _)| *at == occasion).map(|(_, last)| last);
+        let is_archived = self.have_shards_archived(&mut last, "resharding").await;
+        self.memory.resharding.archive_request = last.map(|last| (occasion, last));
+        is_archived
     }
 
     /// Deletes the shards from the number `first` on. Returns whether anything is left of them,
     /// which a later shard with the same name would adopt.
-    async fn delete_caches_from(&self, first: u16) -> anyhow::Result<bool> {
+    pub(super) async fn delete_caches_from(&mut self, first: u16) -> anyhow::Result<bool> {
         let own = names(self.cache);
         let stores = &self.ctx.stores;
         let mut remains = false;
@@ -448,7 +462,12 @@ impl Pass<'_> {
                 .get(&ObjectRef::new(&name).within(own.namespace));
             match found {
                 Some(shard) if shard.spec.shard_of.as_deref() == Some(own.cache) => {
-                    if shard
+                    if State::watched(self.ctx, &shard).is_some_and(keeps_own_writes) {
+                        self.problems.push(format!(
+                            "the Cache {name} is no longer needed, but keeps a volume that may \
+                             hold writes which the other region lacks; save those, and delete it"
+                        ));
+                    } else if shard
                         .annotations()
                         .get(ACCEPT_LOSS)
                         .is_some_and(|value| value == "true")
@@ -489,7 +508,7 @@ impl Platform for Pass<'_> {
         let layout = &self.state.layout;
 
         // An option that comes with another number of shards is not meant for this change.
-        let is_current = change.goal == self.wanted_shards && !layout.has_stale_evict;
+        let is_current = change.goal == self.wanted_shards() && !layout.has_stale_evict;
         Ok(resharding::Change {
             goal: change.goal,
             may_evict: self.may_evict() && is_current,
@@ -593,8 +612,7 @@ impl Platform for Pass<'_> {
             "the number of shards is now {}",
             self.recorded_change()?.goal
         );
-        self.state.layout.change = None;
-        self.state.layout.changed_ms = Some(now_ms());
+        self.state.layout.end_change();
         self.memory.resharding = Memory::default();
 
         self.ctx.note(self.cache, reason::RESHARDING, text).await;

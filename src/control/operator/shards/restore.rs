@@ -1,5 +1,6 @@
 //! Performs the steps of [`pontoon_reconciler::restore`] for a cache that has or has had shards. Each
 //! shard reads the states of all, and performs its own tasks. Shard 0 performs the other steps.
+//! A copy of another region takes the same steps, with the differences that `copy` has.
 //!
 //! Invariants: each step is one write to one shard's state. Stages and verdicts are never taken
 //! back, so an outdated copy of another shard's state only delays a step. No restored or emptied
@@ -20,7 +21,7 @@ use pontoon_reconciler::{EventKind, Reporter};
 
 use pontoon_kube::spec::RestoreInPlace;
 
-use super::{Memory, coverage, is_derived};
+use super::{JointCopy, Memory, coverage, is_derived};
 use crate::backups::{self, RestoreError};
 use crate::context::names;
 use crate::owned::data_of;
@@ -28,20 +29,40 @@ use crate::reconcile::Pass;
 use crate::state::{NodeRecord, State, Volume};
 
 /// A restore of all shards, as shard 0 records it.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct JointRestore {
     id: u32,
     request: RestoreInPlace,
     /// The number of shards that have a backup of the requested point.
-    sources: u16,
+    pub(super) sources: u16,
     verdict: Option<Verdict>,
     /// The time to which all shards load again, because the first load has torn a transaction.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     until_ms: Option<u64>,
+    /// Set if the shards load another region's data instead of backups. `request` is then empty.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub copy: Option<JointCopy>,
 }
 
 impl JointRestore {
+    /// Returns a copy in which shard 0 is loading, and the part of that shard.
+    pub(super) fn of_copy(copy: JointCopy) -> (JointRestore, RestorePart) {
+        let id = rand::random();
+        let joint = JointRestore {
+            id,
+            sources: 1,
+            copy: Some(copy),
+            ..JointRestore::default()
+        };
+        let part = RestorePart {
+            id,
+            stage: Stage::Loading,
+            ..RestorePart::default()
+        };
+        (joint, part)
+    }
+
     pub(crate) fn is_accepted(&self) -> bool {
         matches!(self.verdict, Some(Verdict::Accepted { .. }))
     }
@@ -144,8 +165,7 @@ impl Pass<'_> {
             id,
             request: request.clone(),
             sources,
-            verdict: None,
-            until_ms: None,
+            ..JointRestore::default()
         });
         self.state.layout.include(1);
         self.memory.resharding = Memory::default();
@@ -157,10 +177,6 @@ impl Pass<'_> {
             Some(_) => self.ctx.shards_of(self.cache),
             None => vec![Some(self.cache.clone())],
         }
-    }
-
-    fn own_number(&self) -> u16 {
-        self.cache.shard().map_or(0, |own| own.number)
     }
 
     /// Returns the joint restore that is in progress, and forgets the part in one that has ended.
@@ -199,12 +215,20 @@ impl Pass<'_> {
                 Stage::Loading if state.has_served => Stage::Loaded,
                 stage => stage,
             });
-            failure = failure.or(part.error.map(|why| format!("shard {number}: {why}")));
+            let named = |why| match shards.len() {
+                1 => why,
+                _ => format!("shard {number}: {why}"),
+            };
+            failure = failure.or(part.error.map(named));
             is_mixed |= self
                 .listed_cluster(shard)
                 .is_some_and(|id| id != state.cluster);
         }
-        if !is_derived(self.cache)
+        if joint.copy.is_some() {
+            if self.is_copy_overruled() {
+                failure.get_or_insert("a forced promotion needs the previous data".into());
+            }
+        } else if !is_derived(self.cache)
             && self.cache.spec.restore_in_place.as_ref() != Some(&joint.request)
         {
             failure.get_or_insert("spec.restoreInPlace was changed or removed".into());
@@ -238,7 +262,11 @@ impl Pass<'_> {
         self.doing = Some("restoring all shards".into());
         self.is_busy = true;
 
-        if let Some(part) = &mut self.state.restore_part
+        if let Some(copy) = &view.joint.copy {
+            if !self.advance_copy(copy) {
+                return self.save().await.map(|()| true);
+            }
+        } else if let Some(part) = &mut self.state.restore_part
             && part.stage == Stage::Loading
             && self.endpoints.is_loaded
         {
@@ -266,6 +294,7 @@ impl Pass<'_> {
         part.id = joint.id;
 
         match task {
+            Task::Prepare if joint.copy.is_some() => part.stage = Stage::Prepared,
             Task::Prepare => match self.prepare_part(joint).await {
                 Ok(source) => {
                     part.source = source;
@@ -283,6 +312,10 @@ impl Pass<'_> {
                     .map_or(Origin::Bootstrap, Origin::Restore);
                 part.stage = Stage::Loading;
                 self.state.restore_part = Some(part);
+                if let Some(copy) = &joint.copy {
+                    return self.make_room_for_copy(copy).await;
+                }
+
                 self.state.stopped = false;
                 return self.begin_restore(origin, None, true).await;
             }
@@ -358,7 +391,11 @@ impl Platform for Participant<'_, '_> {
     }
 
     async fn add_shards(&mut self, count: u16) -> anyhow::Result<()> {
-        self.pass.state.layout.include(count);
+        // An earlier copy or change may have left shards that are being deleted.
+        let existing = self.pass.state.layout.count();
+        if self.view.joint.copy.is_none() || !self.pass.delete_caches_from(existing).await? {
+            self.pass.state.layout.include(count);
+        }
         Ok(())
     }
 
@@ -376,6 +413,10 @@ impl Platform for Participant<'_, '_> {
     }
 
     fn loaded_shards(&self) -> Option<Vec<RestoredShard>> {
+        if self.view.joint.copy.is_some() {
+            return None;
+        }
+
         let states = self.view.states.iter().flatten();
         let restored = states.take(self.view.joint.sources.into());
         coverage::decode(&Vec::from_iter(
@@ -414,10 +455,14 @@ impl Platform for Participant<'_, '_> {
 
     async fn finish(&mut self) -> anyhow::Result<()> {
         if !self.view.is_mixed && !self.view.is_starting() {
+            let wanted = self.pass.wanted_shards();
             let state = &mut self.pass.state;
             state.joint_restore = None;
             state.slot_check = None;
-            state.layout.redistribute(self.pass.wanted_shards);
+            match self.view.joint.copy {
+                Some(_) => state.layout.keep(self.view.joint.sources),
+                None => state.layout.redistribute(wanted),
+            }
         }
         Ok(())
     }
@@ -430,6 +475,12 @@ impl Platform for Participant<'_, '_> {
 
         let state = &mut self.pass.state;
         let why = state.shard_failure.take().unwrap_or_default();
+        if self.view.joint.copy.is_some() {
+            state.joint_restore = None;
+            state.layout.keep(state.layout.established());
+            return self.pass.note_undone_copy(why).await;
+        }
+
         let text = format!("the restore failed, so all shards keep their previous data: {why}");
 
         let report = state.restore.get_or_insert_default();
@@ -492,11 +543,8 @@ mod tests {
             is_encrypted: false,
         };
         let mut joint = JointRestore {
-            id: 0,
-            request: RestoreInPlace::default(),
             sources: 2,
-            verdict: None,
-            until_ms: None,
+            ..JointRestore::default()
         };
         let part = RestorePart {
             stage: Stage::Loaded,

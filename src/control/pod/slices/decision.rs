@@ -350,6 +350,7 @@ mod tests {
                 time_ms: 8,
                 damaged_files: 0,
                 slots: None,
+                source: None,
             }),
         };
         let slice = decide(&slice, &pod, &claim).unwrap();
