@@ -1,11 +1,14 @@
 //! Reads a service's part in a pair of regions from its primary, reports the changes, and starts
-//! and ends pairs. `status` describes the result to users.
+//! and ends pairs. `status` describes the result to users, and `kubernetes` has what a service
+//! in Kubernetes needs besides.
 //!
 //! Invariants:
 //! - Only the nodes change a role, so a pair needs no console, and no console needs another.
 //! - A link is replaced only while the nodes report that they have no standby.
 //! - An invitation appears in no event, log or error.
 
+mod invitation;
+pub mod kubernetes;
 pub(crate) mod status;
 
 use std::path::PathBuf;
@@ -19,9 +22,9 @@ use pontoon_control::events::PROBLEM;
 use pontoon_control::model::{DesiredState, Service};
 use pontoon_net::region_link::parse_secret;
 use pontoon_proto::RegionStatus;
+use pontoon_supervisor::Cluster;
 use pontoon_supervisor::region::requests;
 use pontoon_supervisor::region::{self, Invitation};
-use pontoon_supervisor::{Cluster, Spec};
 
 use crate::advice::WORDING;
 pub use status::{NO_PRIMARY, RESTORED, StandbyStatus};
@@ -59,14 +62,13 @@ impl Pairing<'_> {
         let file = self.services.provider.rules_file(id);
         let dir = file.and_then(|file| Some(file.parent()?.to_path_buf()));
         dir.filter(|_| self.services.remotes.of(id).is_none())
-            .ok_or_else(|| {
-                Error::Conflict(
-                    "the console cannot pair a service in Kubernetes with another region".into(),
-                )
-            })
+            .ok_or_else(|| Error::Conflict(format!("service {id} has no directory")))
     }
 
     pub(crate) fn has_link(&self, id: &str) -> bool {
+        if let Some(remote) = self.services.remotes.of(id) {
+            return remote.pair().has_link();
+        }
         self.dir(id)
             .is_ok_and(|dir| region::link_path(&dir).exists())
     }
@@ -74,6 +76,10 @@ impl Pairing<'_> {
     /// Completes the detachment of `id`, if one is pending, and returns the status after that.
     async fn query(&self, id: &str) -> Result<RegionStatus, Error> {
         let pairs = &self.services.pairs;
+        if let Some(remote) = self.services.remotes.of(id) {
+            return self.query_remote(id, remote.pair()).await;
+        }
+
         let mut client = requests::connect(&self.dir(id)?).await.map_err(conflict)?;
         if pairs.is_detaching(id)? {
             match client.detach().await {
@@ -150,14 +156,13 @@ impl Pairing<'_> {
 
     /// Fails if `source` cannot get a standby, as far as that is known without asking its nodes.
     /// `standby` is the service on this console for which it has been reserved. Returns the
-    /// definition of the source's cluster.
+    /// source's endpoint.
     pub(crate) fn check_source(
         &self,
         source: &Service,
         standby: Option<&str>,
-    ) -> Result<Spec, Error> {
+    ) -> Result<String, Error> {
         let name = &source.name;
-        let dir = self.dir(&source.id)?;
         let refuse = |text: &str| Err(Error::Conflict(format!("{name} {text}")));
 
         match self.services.pairs.get(&source.id)? {
@@ -172,6 +177,11 @@ impl Pairing<'_> {
         if source.wanted != DesiredState::On {
             return refuse("is not powered on, so it cannot get a standby");
         }
+        if let Some(remote) = self.services.remotes.of(&source.id) {
+            return remote.pair().endpoint();
+        }
+
+        let dir = self.dir(&source.id)?;
         let Ok(spec) = Cluster::at(&dir).spec() else {
             return refuse("has not started yet; try again when it is running");
         };
@@ -180,7 +190,7 @@ impl Pairing<'_> {
             let subject = format!("the service in {}", dir.display());
             Error::Conflict(WORDING.explain(&format!("{error:#}").replace(&subject, name)))
         })?;
-        Ok(spec)
+        Ok(region::endpoint(&spec))
     }
 
     /// Gives the service `id` a new link, in place of one that no standby has used. `standby` is
@@ -192,6 +202,11 @@ impl Pairing<'_> {
     ) -> Result<Invitation, Error> {
         self.check_source(&self.services.service(id)?, standby)?;
         self.refresh(id).await?;
+
+        if let Some(remote) = self.services.remotes.of(id) {
+            self.check_source(&self.services.service(id)?, standby)?;
+            return parse_invitation(&remote.pair().invite().await?);
+        }
 
         // The refresh has recorded any standby that the nodes know.
         let _guard = self.services.pairs.lock();
@@ -207,7 +222,7 @@ impl Pairing<'_> {
 
     fn detach_locked(&self, id: &str) -> Result<(), Error> {
         self.services.pairs.set_detaching(id, true)?;
-        if self.has_link(id) {
+        if self.services.remotes.of(id).is_none() && self.has_link(id) {
             region::remove_link(&self.dir(id)?)?;
         }
         self.end(id)?;

@@ -281,6 +281,29 @@ impl Api {
         Ok(secret.data.into_iter().map(|(k, v)| (k, text(v))).collect())
     }
 
+    /// Creates a Secret with one entry, in place of any that has this name.
+    pub(crate) async fn put_secret(
+        &self,
+        name: &str,
+        key: &str,
+        value: &str,
+    ) -> Result<(), ApiError> {
+        self.delete_secret(name).await?;
+
+        let secret = json!({ "metadata": { "name": name }, "stringData": { key: value } });
+        let url = self.core_url(format_args!("secrets"));
+        self.send(Method::POST, &url, Some(&secret)).await.map(drop)
+    }
+
+    /// Deletes a Secret if it exists. A console that has never created one needs no right to that.
+    pub(crate) async fn delete_secret(&self, name: &str) -> Result<(), ApiError> {
+        let url = self.core_url(format_args!("secrets/{name}"));
+        if self.send_optional(Method::GET, &url).await?.is_some() {
+            self.send_optional(Method::DELETE, &url).await?;
+        }
+        Ok(())
+    }
+
     /// The last lines of a pod's log.
     pub(crate) async fn log(&self, pod: &str) -> Result<String, ApiError> {
         let url = self.core_url(format_args!(

@@ -5,6 +5,7 @@
 //! - `monitor` is the loop of one service. It uses `manifest`, `restore`, `events` and `health`.
 //! - `nodes` and `tunnel` connect to the nodes, and `requests` performs synchronous user requests
 //!   on a `remote`.
+//! - `pair` performs the requests about a pair of regions, and `standby` is the monitor's part in one.
 //!
 //! Invariants:
 //! - Only the Kubernetes operator reconciles these services. The console writes the spec and reads
@@ -21,11 +22,13 @@ mod health;
 mod manifest;
 mod monitor;
 mod nodes;
+mod pair;
 mod regions;
 mod remote;
 mod requests;
 mod resharding;
 mod restore;
+mod standby;
 #[cfg(test)]
 mod testing;
 mod tunnel;

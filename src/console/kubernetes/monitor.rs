@@ -44,7 +44,7 @@ use crate::cluster::Cluster;
 use crate::manifest::{self, Resource};
 use crate::nodes::Nodes;
 use crate::remote::{Observed, Remote};
-use crate::{encryption, events, health, resharding, restore};
+use crate::{encryption, events, health, resharding, restore, standby};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// The delay after a failed request. It doubles with each further failure.
@@ -58,6 +58,8 @@ const SECRETS_INTERVAL_UNREACHABLE: Duration = Duration::from_secs(5);
 const PROBLEM_DELAY: Duration = Duration::from_secs(5);
 /// How long the operator may take to notice a change of the spec.
 const OPERATOR_TIMEOUT: Duration = Duration::from_secs(60);
+/// The annotation with which the chart's admission policy lets a source be deleted.
+const ALLOW_DELETION: &str = "pontoon.dev/allow-deletion";
 
 type Conditions = BTreeMap<u64, BTreeMap<Kind, String>>;
 
@@ -76,6 +78,8 @@ pub(crate) struct Monitor {
     remote: Arc<Remote>,
     service: Service,
     wakeup: Arc<Notify>,
+    /// The directory that has a subdirectory with the admin certificate of each service.
+    dir: PathBuf,
     /// The newest copy of the `Cache`.
     cache: Option<Arc<Resource>>,
     /// Whether the `Cache` was created and has since been deleted outside the console.
@@ -88,22 +92,23 @@ pub(crate) struct Monitor {
     alerts: alerts::Record,
     availability: availability::Monitor,
     sampler: Sampler,
+    pair: standby::Tracker,
     /// Whether the monitor has finished checking for an import that a console restart interrupted,
     /// and has resumed it or reported it as failed.
     has_resumed_import: bool,
 }
 
 impl Monitor {
-    /// `dir` receives the admin certificate of the service.
-    pub(crate) fn new(
-        context: Arc<LoopContext>,
-        remote: Arc<Remote>,
-        service: Service,
-        dir: PathBuf,
-    ) -> Monitor {
-        Monitor {
+    /// Lists the service among the remote ones, and monitors it until it is deleted.
+    pub(crate) fn start(context: Arc<LoopContext>, remote: Remote, service: Service, dir: PathBuf) {
+        let remote = Arc::new(remote);
+        let remotes = &context.services.remotes;
+        remotes.insert(service.id.clone(), remote.clone());
+
+        let monitor = Monitor {
             wakeup: context.services.status_cache.register(&service.id),
-            nodes: Nodes::new(dir),
+            nodes: Nodes::new(dir.join(&service.id)),
+            dir,
             availability: context.watch_availability(&service.id, Scope::ClosedEpochs),
             context,
             remote,
@@ -115,12 +120,13 @@ impl Monitor {
             unobserved_since: None,
             alerts: alerts::Record::default(),
             sampler: Sampler::default(),
+            pair: standby::Tracker::default(),
             has_resumed_import: false,
-        }
+        };
+        tokio::spawn(monitor.run());
     }
 
-    /// Runs until the service is deleted.
-    pub(crate) async fn run(mut self) {
+    async fn run(mut self) {
         loop {
             let now = Instant::now();
             if self.problem.as_ref().is_none_or(|p| p.retry_at <= now) {
@@ -196,7 +202,27 @@ impl Monitor {
         let written = self.write(&cluster, cache.clone()).await;
         self.read_secrets(&cluster, &cache).await?;
         self.nodes.follow(&cluster, &cache).await?;
-        written.and_then(|()| self.check_operator()).map(|()| false)
+        let watched = self.watch_pair(&cluster, &cache).await;
+        written.and(watched)?;
+        self.check_operator().map(|()| false)
+    }
+
+    async fn watch_pair(
+        &mut self,
+        cluster: &Arc<Cluster>,
+        cache: &Arc<Resource>,
+    ) -> anyhow::Result<()> {
+        if self.is_derived() {
+            return Ok(());
+        }
+
+        let context = &self.context;
+        for id in self.pair.watch(context, cluster, cache).await? {
+            let shard = context.services.service(&id)?;
+            let remote = Remote::new(&context.services, id, Some(cluster.clone()));
+            Monitor::start(context.clone(), remote, shard, self.dir.clone());
+        }
+        Ok(())
     }
 
     /// Whether this is a shard other than the first, whose `Cache` the operator derives from that of
@@ -240,6 +266,7 @@ impl Monitor {
                     let annotations = &mut new["metadata"]["annotations"];
                     annotations[pontoon_kube::names::INITIAL_ALLOW_LIST] = list.into();
                 }
+                standby::prepare(&self.context, cluster, id, &mut new).await?;
                 let new = self.with_tiered_disk(Some(new), &Resource::default())?;
                 Arc::new(cluster.api.create_cache(&new.unwrap_or_default()).await?)
             }
@@ -381,6 +408,9 @@ impl Monitor {
         let started = Instant::now();
         let accepts_loss = deletions.is_loss_accepted(id)?;
         let cache = cluster.api.cache(id).await?;
+        if cache.as_ref().is_none_or(|cache| !cache.is_deleted) {
+            standby::delete_secrets(cluster, id).await?;
+        }
         if let Some(all) = cluster.events(id) {
             events::copy(&context.store, &context.events, id, &all)?;
         }
@@ -420,6 +450,17 @@ impl Monitor {
                     .map(|()| false);
             }
             self.note("problem", &loss_text(&cause.to_string()));
+        }
+
+        // The console has checked for a standby. A cache that is stopped still reports its old role.
+        if cache
+            .status
+            .region
+            .is_some_and(|pair| pair.role == "source")
+        {
+            let patch =
+                serde_json::json!({ "metadata": { "annotations": { ALLOW_DELETION: "true" } } });
+            cluster.api.patch_cache(id, &patch).await?;
         }
         cluster.api.delete_cache(id).await?;
         Ok(!cache.has_finalizer)
@@ -560,6 +601,9 @@ impl Monitor {
                 troubles.insert(alerts::FULL_BACKUP, overdue);
             }
             troubles.insert(alerts::SERVICE, own);
+            if !self.is_derived() {
+                troubles.extend(self.context.pair_conditions(&self.service.id));
+            }
         }
         troubles
     }

@@ -51,12 +51,8 @@ impl Kubernetes for Clusters {
     }
 
     fn start_monitor(&self, service: Service) {
-        let remote = Arc::new(self.remote(&service));
-        let remotes = &self.context.services.remotes;
-        remotes.insert(service.id.clone(), remote.clone());
-
-        let dir = self.dir.join(&service.id);
-        tokio::spawn(Monitor::new(self.context.clone(), remote, service, dir).run());
+        let remote = self.remote(&service);
+        Monitor::start(self.context.clone(), remote, service, self.dir.clone());
     }
 
     async fn fork(

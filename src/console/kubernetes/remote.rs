@@ -13,7 +13,7 @@ use pontoon_console_provisioning::backup::Backup;
 use pontoon_console_provisioning::provider::Deployment;
 use pontoon_console_provisioning::restore_target::PointInTime;
 use pontoon_console_service_state::Services;
-use pontoon_console_service_state::remote::{RemoteService, TunnelGuard};
+use pontoon_console_service_state::remote::{RemotePair, RemoteService, TunnelGuard};
 use pontoon_console_service_state::status_cache::StatusCache;
 use pontoon_control::model::Connection;
 
@@ -135,5 +135,9 @@ impl RemoteService for Remote {
     fn tunnel(self: Arc<Self>, connection: &mut Connection) -> Result<Option<TunnelGuard>, Error> {
         let tunnel = self.open_tunnel(connection)?;
         Ok(tunnel.map(|tunnel| Box::new(tunnel) as TunnelGuard))
+    }
+
+    fn pair(&self) -> &dyn RemotePair {
+        self
     }
 }

@@ -22,6 +22,7 @@ use pontoon_kube::names::{CLIENT_PORT, Names, request};
 use pontoon_kube::status::{BackupFile, RequestReport, condition};
 
 use crate::manifest::Resource;
+use crate::pair::password_secret;
 use crate::remote::{Observed, Remote};
 use crate::tunnel::Tunnel;
 
@@ -32,7 +33,7 @@ const ROTATION_TIMEOUT: Duration = Duration::from_secs(60);
 /// another node's restart, because Kubernetes marks that node as ready a little later than the
 /// console sees it respond.
 const EVICTION_TIMEOUT: Duration = Duration::from_secs(20);
-const POLL_INTERVAL: Duration = Duration::from_millis(500);
+pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 const NO_PRIMARY: &str = "in Kubernetes that needs a primary, and the service has none";
 
@@ -70,7 +71,7 @@ fn still_requested(what: &str, waited: Duration) -> Error {
 }
 
 /// Generates a unique value for a request annotation, so that the operator sees a new request.
-fn new_token() -> String {
+pub(crate) fn new_token() -> String {
     format!("console-{:016x}", rand::random::<u64>())
 }
 
@@ -239,7 +240,8 @@ impl Remote {
     /// Asks the operator to generate a password, and waits until it is in the connection details.
     pub(crate) async fn rotate(&self, overlap: Duration) -> Result<(), Error> {
         let cache = self.cache()?;
-        if let Some(secret) = cache.spec["passwordSecret"].as_str() {
+        let secret = cache.spec["passwordSecret"].as_str();
+        if let Some(secret) = secret.filter(|name| *name != password_secret(&self.id)) {
             return Err(Error::Conflict(format!(
                 "the password comes from the Secret {secret} (spec.passwordSecret); change it there"
             )));
@@ -254,7 +256,7 @@ impl Remote {
 
         let patch = json!({
             "metadata": { "annotations": { request::ROTATE_PASSWORD: new_token() } },
-            "spec": { "passwordOverlapSeconds": overlap.as_secs() },
+            "spec": { "passwordOverlapSeconds": overlap.as_secs(), "passwordSecret": null },
         });
         api.patch_cache(&self.id, &patch).await?;
 

@@ -16,6 +16,7 @@ use pontoon_console_provisioning::catalog::kubernetes::{RegionConfig, Regions};
 use pontoon_console_provisioning::provider::Deployment;
 use pontoon_console_provisioning::restore_target::PointInTime;
 use pontoon_control::model::Connection;
+use pontoon_proto::RegionStatus;
 
 /// Keeps a tunnel to a service's primary open until it is dropped.
 pub type TunnelGuard = Box<dyn Send>;
@@ -62,6 +63,40 @@ pub trait RemoteService: Send + Sync {
 
     /// Points `connection` at a tunnel to the primary, if the service needs one.
     fn tunnel(self: Arc<Self>, connection: &mut Connection) -> Result<Option<TunnelGuard>, Error>;
+
+    /// The service's part in a pair of regions.
+    fn pair(&self) -> &dyn RemotePair;
+}
+
+/// The requests about a pair of regions, which the operator passes on to the service's nodes.
+#[async_trait]
+pub trait RemotePair: Send + Sync {
+    /// Whether the service is paired, or has invited a standby.
+    fn has_link(&self) -> bool;
+
+    /// The `host:port` at which the other region reaches the service.
+    fn endpoint(&self) -> Result<String, Error>;
+
+    /// The progress or the failure of a copy from the other region.
+    fn copy_progress(&self) -> Option<String>;
+
+    /// The status that the primary last reported to the operator. Fails without a primary.
+    async fn status(&self) -> Result<RegionStatus, Error>;
+
+    /// Returns the text of a new invitation, which revokes an unused one.
+    async fn invite(&self) -> Result<String, Error>;
+
+    /// Makes the standby the source, and returns its status from before that.
+    async fn promote(&self, force: bool) -> Result<RegionStatus, Error>;
+
+    /// Makes the service take a new copy in the background.
+    async fn resync(&self) -> Result<(), Error>;
+
+    /// Revokes the link, unless the service has become a standby. It can be cancelled and repeated.
+    async fn detach(&self) -> Result<(), Error>;
+
+    /// Puts a password that the nodes accept into the connection details.
+    async fn set_password(&self, password: &str) -> Result<(), Error>;
 }
 
 /// The Kubernetes regions of the catalog, and the services that are monitored in Kubernetes.

@@ -91,7 +91,7 @@ def delete_backups(cache):
 class Region:
     """A console on the host whose region eu-central-1 is a test's namespace."""
 
-    def __init__(self, namespace, new_console, directory):
+    def __init__(self, namespace, new_console, directory, flags=("--bind", "127.0.0.1")):
         self.namespace, self.kubeconfig = namespace, directory / "kubeconfig"
         for item in chart_console(namespace):
             if item["kind"] in ("ServiceAccount", "Role", "RoleBinding"):
@@ -105,7 +105,7 @@ class Region:
         place = {"kubeconfig": self.kubeconfig, "namespace": namespace.name}
         catalog = directory / "catalog.toml"
         catalog.write_text(text + REGIONS.format(**place, **namespace.backup_store()))
-        self.console = new_console("--catalog", catalog, "--bind", "127.0.0.1")
+        self.console = new_console("--catalog", catalog, *flags)
 
     def write_kubeconfig(self, **changes):
         (cluster,) = yaml.safe_load(self.namespace.cluster.kubeconfig.read_text())["clusters"]

@@ -39,6 +39,10 @@ namespace = {{ include "pontoon.consoleNamespace" . | quote }}
 - apiGroups: [""]
   resources: [secrets, pods/log]
   verbs: [get]
+# A standby gets its source's invitation and password in short-lived Secrets.
+- apiGroups: [""]
+  resources: [secrets]
+  verbs: [create, delete]
 - apiGroups: [""]
   resources: [events]
   verbs: [list, watch]

@@ -16,6 +16,7 @@ use pontoon_control::workload::Workload;
 
 use super::standby::Inherited;
 use super::{Operations, StandbySource};
+use crate::standby::kubernetes::check_reachable;
 
 /// What a new service starts with.
 #[derive(Debug, Default)]
@@ -183,6 +184,11 @@ impl Operations {
         let settings = self.initial_settings(options)?;
         if let Some(inherited) = &inherited {
             inherited.check(plan, runtime)?;
+            let source = inherited.source.as_ref();
+            let place = services.remotes.region(&cloud.id, &region.id);
+            let is_local = source.is_some_and(|s| services.remotes.of(&s.id).is_none());
+            check_reachable(&inherited.endpoint, is_local, place)?;
+
             if !settings.is_empty() {
                 return Err(Error::Invalid(
                     "a standby gets its workload, tiering, settings and allow-list from its \
@@ -228,6 +234,7 @@ impl Operations {
         let mut releases = catalog.releases.iter();
         let first = releases.find(|r| r.is_for(runtime != Runtime::Local));
         let of_source = source.and_then(|s| catalog.release(&s.release));
+        let of_source = of_source.filter(|r| r.is_for(runtime != Runtime::Local));
 
         let default = of_source.or(first).map_or(catalog::OWN, |r| &r.id);
         options.release.as_deref().unwrap_or(default)

@@ -50,7 +50,7 @@ pub(super) struct Inherited {
     plan: Option<String>,
     memory_mib: u64,
     /// The source's endpoint.
-    endpoint: String,
+    pub endpoint: String,
     pub shards: u16,
     /// The source, if this console runs it.
     pub source: Option<Service>,
@@ -70,13 +70,12 @@ impl Inherited {
     pub(super) fn check(&self, plan: &Plan, runtime: Runtime) -> Result<(), Error> {
         let endpoint = &self.endpoint;
         match runtime {
-            Runtime::Kubernetes => Err(Error::Invalid(
-                "the console cannot run a standby in Kubernetes; choose another region".into(),
-            )),
-            Runtime::Docker if region::is_loopback(endpoint) => Err(Error::Invalid(format!(
-                "containers cannot reach the source at {endpoint}; give its console a \
+            Runtime::Docker | Runtime::Kubernetes if region::is_loopback(endpoint) => {
+                Err(Error::Invalid(format!(
+                    "containers cannot reach the source at {endpoint}; give its console a \
                  --service-host, and power the source off and on"
-            ))),
+                )))
+            }
             _ => check_plan_holds(plan, self.memory_mib),
         }
     }
@@ -136,7 +135,7 @@ impl Operations {
         };
 
         let source = self.authorize_change(id)?;
-        let spec = self.pairing().check_source(&source, None)?;
+        let endpoint = self.pairing().check_source(&source, None)?;
         if self.pairing().has_link(id) {
             return Err(Error::Conflict(format!(
                 "{} has invited a standby; detach it to revoke the invitation",
@@ -146,7 +145,7 @@ impl Operations {
         Ok(Inherited {
             plan: Some(source.plan.clone()),
             memory_mib: source.memory_mib.into(),
-            endpoint: region::endpoint(&spec),
+            endpoint,
             shards: services.shard_count(id)?,
             source: Some(source),
         })
@@ -211,10 +210,14 @@ impl Operations {
             return Err(Error::Conflict(RESTORED.into()));
         }
 
-        let dir = self.pairing().dir(id)?;
-        let is_on = || self.service(id).is_ok_and(|s| s.wanted == DesiredState::On);
-        let promotion = requests::promote(&dir, force, PROMOTION_TIMEOUT, is_on);
-        let before = promotion.await.map_err(conflict)?;
+        let before = if let Some(remote) = self.console.services.remotes.of(id) {
+            remote.pair().promote(force).await?
+        } else {
+            let dir = self.pairing().dir(id)?;
+            let is_on = || self.service(id).is_ok_and(|s| s.wanted == DesiredState::On);
+            let promotion = requests::promote(&dir, force, PROMOTION_TIMEOUT, is_on);
+            promotion.await.map_err(conflict)?
+        };
         if before.role == "standby" {
             self.note_promotion(id, force, &before);
         }
@@ -268,9 +271,13 @@ impl Operations {
             return Err(Error::Conflict(text));
         }
 
-        let dir = self.pairing().dir(id)?;
-        let requested = requests::resync(&dir, &pair.peer.unwrap_or_default()).await;
-        requested.map_err(conflict)?;
+        if let Some(remote) = self.console.services.remotes.of(id) {
+            remote.pair().resync().await?;
+        } else {
+            let dir = self.pairing().dir(id)?;
+            let requested = requests::resync(&dir, &pair.peer.unwrap_or_default()).await;
+            requested.map_err(conflict)?;
+        }
 
         let text = "resync requested: the data will be replaced with a new copy";
         self.note(Some(id), STANDBY, text);

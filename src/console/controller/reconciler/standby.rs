@@ -6,7 +6,7 @@
 
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, anyhow};
+use anyhow::anyhow;
 
 use pontoon_admin_client::Topology;
 use pontoon_console_backups::{GRACE_DAYS, GRACE_MS};
@@ -18,20 +18,17 @@ use pontoon_control::events::PROBLEM;
 use pontoon_control::model::DesiredState;
 use pontoon_control::planner::Action;
 use pontoon_control::shards::service_of;
-use pontoon_net::outbound::Policy;
 use pontoon_supervisor::{Cluster, read_spec, region};
 
 use super::observe::observe;
 use super::{POLL_INTERVAL, Reconciler};
 use crate::advice::WORDING;
-use crate::standby::{Pairing, parse_invitation};
+use crate::standby::Pairing;
 
 /// The shortest time between two requests for the status of a pair.
 const STATUS_INTERVAL: Duration = Duration::from_millis(500);
 /// How often a standby is checked for a password that its source has revoked.
 const PASSWORD_INTERVAL: Duration = Duration::from_secs(5);
-/// How long the host name in an invitation may take to resolve.
-const RESOLVE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// What a reconciler remembers about its service's pair.
 #[derive(Default)]
@@ -48,19 +45,6 @@ fn is_due(last: &mut Option<Instant>, interval: Duration) -> bool {
         *last = Some(Instant::now());
     }
     is_due
-}
-
-/// Fails unless `--allow-outbound` permits the source's `endpoint`, which a user has supplied.
-async fn check_outbound(endpoint: &str) -> anyhow::Result<()> {
-    let parts = endpoint.rsplit_once(':');
-    let parts = parts.and_then(|(host, port)| Some((host, port.parse().ok()?)));
-    let (host, port) = parts.context("the invitation has an invalid endpoint")?;
-
-    let found = tokio::time::timeout(RESOLVE_TIMEOUT, tokio::net::lookup_host(endpoint)).await;
-    let found = found.into_iter().flatten().flatten().collect();
-    let allowed = Policy::current().select(host.trim_matches(['[', ']']), port, found);
-    allowed.with_context(|| format!("cannot connect to the source at {endpoint}"))?;
-    Ok(())
 }
 
 impl Reconciler {
@@ -115,21 +99,7 @@ impl Reconciler {
         let id = &self.service.id;
 
         if !pairing.has_link(id) {
-            let source = pairs.get(id)?.and_then(|pair| pair.peer_service);
-            let invitation = match (source, pairs.invitation(id)?) {
-                (Some(source), _) => {
-                    let invited = pairing.invite(&source, Some(id)).await;
-                    invited.with_context(|| format!("cannot pair with the source {source}"))?
-                }
-                (None, Some(text)) => {
-                    let invitation = parse_invitation(&text)?;
-                    check_outbound(&invitation.link.peer).await?;
-                    invitation
-                }
-                (None, None) => anyhow::bail!(
-                    "the standby has neither data nor a source; delete it, and create another"
-                ),
-            };
+            let invitation = pairing.invitation_for(id).await?;
             invitation.accept_in(&pairing.dir(id)?)?;
         }
         pairs.forget_invitation(id)

@@ -100,6 +100,9 @@ fn encryption_warning(observed: &Observed) -> Option<String> {
 
 impl Pairing<'_> {
     fn copy_progress(&self, id: &str) -> Option<String> {
+        if let Some(remote) = self.services.remotes.of(id) {
+            return remote.pair().copy_progress();
+        }
         let text = std::fs::read_to_string(self.dir(id).ok()?.join(PROGRESS_FILE)).ok()?;
         Some(text).filter(|text| !text.is_empty())
     }

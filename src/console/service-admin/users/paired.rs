@@ -40,7 +40,11 @@ impl Users {
     }
 
     async fn publish(&self, id: &str, password: &str) -> Result<(), Error> {
-        self.services.provider.set_password(id, password).await?;
+        match self.services.remotes.of(id) {
+            Some(remote) => remote.pair().set_password(password).await?,
+            None => self.services.provider.set_password(id, password).await?,
+        }
+
         let pairs = &self.services.pairs;
         pairs.observe(id, |observed| observed.is_password_outdated = false);
         self.services.status_cache.wake(id);

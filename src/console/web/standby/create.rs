@@ -63,7 +63,7 @@ fn accept(caller: &SessionUser, invitation: &str, fields: &Fields) -> Result<Res
     perform(caller, StandbySource::Invitation(invitation.into()), fields)
 }
 
-/// A standby cannot run in Kubernetes, so only the console's own key counts.
+/// A standby is encrypted by default only if the console has a key of its own.
 fn can_encrypt(caller: &SessionUser) -> bool {
     caller.console().services.encryptions.key().is_some()
 }

@@ -1,0 +1,67 @@
+//! Finds the invitation that a new standby accepts.
+//!
+//! Invariant: an endpoint that a user has supplied is used only if `--allow-outbound` permits it.
+
+use std::time::Duration;
+
+use anyhow::{Context, bail};
+
+use pontoon_net::outbound::{Policy, Refusal};
+use pontoon_supervisor::region::Invitation;
+
+use super::{Pairing, parse_invitation};
+
+/// How long the host name in an invitation may take to resolve.
+const RESOLVE_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Fails unless `--allow-outbound` permits the source's `endpoint`. The pods of a standby
+/// `in_kubernetes` can resolve names that the console cannot.
+async fn check_outbound(endpoint: &str, in_kubernetes: bool) -> anyhow::Result<()> {
+    let parts = endpoint.rsplit_once(':');
+    let parts = parts.and_then(|(host, port)| Some((host, port.parse().ok()?)));
+    let (host, port) = parts.context("the invitation has an invalid endpoint")?;
+
+    let found = tokio::time::timeout(RESOLVE_TIMEOUT, tokio::net::lookup_host(endpoint)).await;
+    let found = found.into_iter().flatten().flatten().collect();
+    let policy = Policy::current();
+    match policy.select(host.trim_matches(['[', ']']), port, found) {
+        Err(Refusal::Unresolved)
+            if in_kubernetes && is_internal(endpoint) && !policy.is_restricted() =>
+        {
+            Ok(())
+        }
+        allowed => allowed
+            .map(drop)
+            .with_context(|| format!("cannot connect to the source at {endpoint}")),
+    }
+}
+
+/// Whether `endpoint` is the name of a Kubernetes Service, which resolves only in its own cluster.
+pub(super) fn is_internal(endpoint: &str) -> bool {
+    let parts = endpoint.rsplit_once(':');
+    parts.is_some_and(|(host, _)| host.ends_with(".svc"))
+}
+
+impl Pairing<'_> {
+    /// The invitation for the new standby `id`. A source on this console creates one.
+    pub(crate) async fn invitation_for(&self, id: &str) -> anyhow::Result<Invitation> {
+        let pairs = &self.services.pairs;
+        let source = pairs.get(id)?.and_then(|pair| pair.peer_service);
+
+        match (source, pairs.invitation(id)?) {
+            (Some(source), _) => {
+                let invited = self.invite(&source, Some(id)).await;
+                invited.with_context(|| format!("cannot pair with the source {source}"))
+            }
+            (None, Some(text)) => {
+                let invitation = parse_invitation(&text)?;
+                let in_kubernetes = self.services.remotes.of(id).is_some();
+                check_outbound(&invitation.link.peer, in_kubernetes).await?;
+                Ok(invitation)
+            }
+            (None, None) => {
+                bail!("the standby has neither data nor a source; delete it, and create another")
+            }
+        }
+    }
+}
