@@ -107,7 +107,6 @@ impl Operations {
                 is_forced: request.force || request.check,
                 survey_time: Duration::from_secs(seconds),
                 is_changing: unfinished.is_some(),
-                supports_standby: true,
                 wording: WORDING,
             };
             let admitted = admit(request, sessions).await;

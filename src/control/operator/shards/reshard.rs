@@ -397,7 +397,6 @@ impl Pass<'_> {
                 SURVEY_TIME
             },
             is_changing: layout.change.is_some(),
-            supports_standby: true,
             wording: WORDING,
         };
         let generation = self.cache.metadata.generation;

@@ -29,8 +29,6 @@ pub struct Request {
     pub survey_time: Duration,
     /// An earlier change is unfinished.
     pub is_changing: bool,
-    /// The controller can give shards to a service that has a standby region.
-    pub supports_standby: bool,
     pub wording: Wording,
 }
 
@@ -126,13 +124,6 @@ async fn check_data(
     });
     if let Some(obstacle) = obstacles.next().filter(|_| is_change) {
         return Err(Refusal::State(obstacle.clone()));
-    }
-    if is_change && statuses[0].standby.is_some() && !request.supports_standby {
-        return Err(Refusal::State(
-            "the service is paired with another region, which cannot follow shards; detach it \
-             first"
-                .into(),
-        ));
     }
 
     let Some(map) = map else {

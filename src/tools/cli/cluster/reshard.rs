@@ -158,7 +158,6 @@ async fn check(args: &Args, root: &Path) -> anyhow::Result<Option<Survey>> {
         is_forced: args.force,
         survey_time: Duration::from_secs(args.observe),
         is_changing: unfinished.is_some(),
-        supports_standby: true,
         wording: WORDING,
     };
     let others = shards::dirs(root)?.split_off(1);
