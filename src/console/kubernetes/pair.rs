@@ -12,11 +12,10 @@ use serde_json::{Value, json};
 
 use pontoon_common::time::millis;
 use pontoon_console_provisioning::{Error, now_ms};
-use pontoon_console_service_state::remote::RemotePair;
+use pontoon_console_service_state::remote::{RegionStatus, RemotePair};
 use pontoon_kube::names::{CLIENT_PORT, Names, request};
 use pontoon_kube::region::{INVITATION_KEY, RegionRequestReport};
 use pontoon_kube::status::condition;
-use pontoon_proto::RegionStatus;
 
 use crate::manifest::Resource;
 use crate::remote::Remote;

@@ -16,7 +16,7 @@ use pontoon_console_provisioning::catalog::kubernetes::{RegionConfig, Regions};
 use pontoon_console_provisioning::provider::Deployment;
 use pontoon_console_provisioning::restore_target::PointInTime;
 use pontoon_control::model::Connection;
-use pontoon_proto::RegionStatus;
+pub use pontoon_proto::RegionStatus;
 
 /// Keeps a tunnel to a service's primary open until it is dropped.
 pub type TunnelGuard = Box<dyn Send>;
