@@ -118,8 +118,8 @@ pub const RESTRICTIONS: &[Restriction] = &[
     limited(
         Region,
         Dev,
-        "`--standby-of` cannot be combined with `--engines`, and a service on Docker hosts can \
-         be paired only if containers can reach its `--service-host`",
+        "a standby cannot be created on Docker hosts (`--engines`), and a source on Docker hosts \
+         needs a `--service-host` that containers can reach",
     ),
     limited(
         Region,

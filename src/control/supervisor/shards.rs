@@ -45,6 +45,9 @@ const VERSION: u32 = 1;
 pub(crate) const DIRECTORY: &str = pontoon_net::shard_directory::FILE_NAME;
 /// A file that exists while some shards have switched to restored data, and others have not.
 const RESTORING: &str = "restoring";
+/// The file in which a restore describes its progress, which a console shows to clients.
+pub const RESTORE_PROGRESS: &str = "restore-progress";
+
 const SHARED_FILES: [&str; 5] = [
     "ca.pem",
     "ca.key",
@@ -246,8 +249,9 @@ fn check_flags(root: &Path, wanted: Option<u16>, overrides: &SpecOverrides) -> a
 pub fn check_not_restoring(root: &Path) -> anyhow::Result<()> {
     ensure!(
         !fs::exists(&root.join(RESTORING))?,
-        "a restore of {} was interrupted, so only some shards have the restored data; repeat the \
-         restore in place, or delete the directory if that restore created it",
+        "a restore of {} was interrupted, so only some shards have the restored data, or it lacks \
+         its last writes; repeat the restore in place, or delete the directory if that restore \
+         created it",
         root.display()
     );
     Ok(())

@@ -1,12 +1,12 @@
-"""The next start finishes a restore of shards that was killed after it recorded its verdict."""
+"""What the next start does after a restore in place was killed while it switched the shards."""
 
 import subprocess
 
 import pytest
 
-from harness import BIN, wait_for
+from harness import BIN, pontoon, wait_for
 from interrupted_restores import DATA, StoppedService, stored_values
-from stages import RESTORE_OF_FEWER_SHARDS, RESTORE_OF_MORE_SHARDS, RESTORE_OF_SHARDS
+from stages import RESTORE, RESTORE_OF_FEWER_SHARDS, RESTORE_OF_MORE_SHARDS, RESTORE_OF_SHARDS
 from stepping import Stepper
 
 pytestmark = [pytest.mark.long_lease, pytest.mark.separate]
@@ -54,3 +54,37 @@ def test_the_next_start_finishes_the_restore(case, stage, launch, backup, tmp_pa
 
     away.rename(tmp_path / "archive")
     stopped.assert_latest_writes_are_restorable()
+
+
+@pytest.mark.parametrize("count", [1, 2])
+def test_a_service_does_not_start_without_the_last_writes(count, launch, backup, tmp_path):
+    stopped = StoppedService(launch, backup, count, count)
+    stopped.restore_flags = [*stopped.timeline, "--include-unarchived"]
+    with Stepper(tmp_path) as stepper:
+        stopped.kill_restore_at(stepper, "switched", RESTORE)
+
+    refused = pontoon("cluster", "start", "--dir", stopped.service.dir, check=False)
+    assert "lacks its last writes; repeat the restore" in refused.stderr
+
+    # The cluster that the first attempt created has never run, so it has no writes to archive.
+    repeated = backup("restore", *stopped.restore_flags)
+    assert f"--replaced {stopped.records.old_ids[0]}" in repeated.stdout
+    assert stopped.start() == {"latest"}
+
+
+def test_the_record_of_an_earlier_restore_changes_nothing(launch, backup, tmp_path):
+    stopped = StoppedService(launch, backup, 2, 2)
+    service = stopped.service
+    with Stepper(tmp_path) as stepper:
+        stopped.kill_restore_at(stepper, "accepted", RESTORE_OF_SHARDS)
+    verdict = service.dir / "restoring"
+    record = verdict.read_text()
+
+    for _ in range(2):
+        backup("restore", *stopped.restore_flags)
+    verdict.write_text(record)
+    refused = pontoon("cluster", "start", "--dir", service.dir, check=False)
+    assert f"{verdict} is left from another restore" in refused.stderr
+
+    verdict.unlink()
+    assert stopped.start() == {"archived"}

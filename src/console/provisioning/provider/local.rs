@@ -20,11 +20,12 @@ use pontoon_backup::stall::stalled;
 use pontoon_common::fs;
 use pontoon_control::model::{Connection, Service};
 use pontoon_control::shards::service_of;
-use pontoon_gateway::loading_responder::{LoadingResponder, PROGRESS};
+use pontoon_gateway::loading_responder::LoadingResponder;
 use pontoon_net::allowlist::Allow;
 use pontoon_net::tls::files::Pair;
 use pontoon_supervisor::managed::{self, NAME_FILE};
 use pontoon_supervisor::self_exec::{asked, watched};
+use pontoon_supervisor::shards::RESTORE_PROGRESS;
 use pontoon_supervisor::status_file::{self, StatusFile};
 use pontoon_supervisor::{
     Cluster, Endpoint, Error, Plan, PlanChange, SpecOverrides, credentials, neighbor_ports,
@@ -482,7 +483,12 @@ impl Provider for Local {
             let allow: Allow = list.parse()?;
             let listen = |port: u16| {
                 let at = SocketAddr::new(spec.bind, port);
-                LoadingResponder::start_for(allow.clone(), at, pair.clone(), dir.join(PROGRESS))
+                LoadingResponder::start_for(
+                    allow.clone(),
+                    at,
+                    pair.clone(),
+                    dir.join(RESTORE_PROGRESS),
+                )
             };
 
             let mut responder = listen(spec.port).await?;
@@ -503,7 +509,7 @@ impl Provider for Local {
         let dirs = [self.service_dir(id), self.staging_dir(id)];
         let mut output = dirs
             .iter()
-            .filter_map(|dir| std::fs::read_to_string(dir.join(PROGRESS)).ok());
+            .filter_map(|dir| std::fs::read_to_string(dir.join(RESTORE_PROGRESS)).ok());
         output.find(|text| !text.is_empty())
     }
 

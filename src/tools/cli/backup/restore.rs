@@ -24,7 +24,7 @@ use pontoon_common::time::stamp;
 use pontoon_common::{fs, input};
 use pontoon_config as config;
 use pontoon_control::plan::Plan;
-use pontoon_gateway::loading_responder::PROGRESS;
+
 use pontoon_keyspace::shard::Shard;
 use pontoon_node::restore::{Capacity, NewNode, Rejoin, Request, Restored, Slots, restore_shard};
 use pontoon_raft::types::Member;
@@ -34,6 +34,8 @@ use super::shards::{self, Archive, Printout};
 use super::{ArchiveArgs, ArchiveSelection, SourceArgs, discard, parse_time, rules};
 use crate::admin::TargetArgs;
 use crate::disk_key::DiskKeyArgs;
+
+use service::Pass;
 
 /// How often the progress is written to the cluster directory.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
@@ -167,6 +169,10 @@ struct Outcome {
     replaced: Option<String>,
     /// For the latest state, whether that cluster had the same data, if its disks show that.
     is_unchanged: Option<bool>,
+    /// The id of the cluster that ran last. After a repeated restore, that is not the replaced one.
+    last_served: Option<String>,
+    /// The warnings of a [`Pass::First`], which may not apply to the final result.
+    withheld_warnings: Vec<String>,
 }
 
 pub(super) async fn run(args: RestoreArgs) -> anyhow::Result<()> {
@@ -219,14 +225,11 @@ pub(super) async fn run(args: RestoreArgs) -> anyhow::Result<()> {
             };
             service::create(&mut jobs, &dir, &overrides).await?
         }
+        (_, Some(dir), _) if args.include_unarchived => {
+            replace_with_last_writes(&args.place, &mut jobs, &dir, &args.shard_ports).await?
+        }
         (_, Some(dir), _) => {
-            let outcomes = service::replace(&mut jobs, &dir, &args.shard_ports).await?;
-            if args.include_unarchived && archive_replaced(&args.place, &jobs, &outcomes).await {
-                let repeated = service::repeat(&mut jobs, &dir, &args.shard_ports, outcomes).await;
-                repeated.context("the data was restored without its last writes")?
-            } else {
-                outcomes
-            }
+            service::replace(&mut jobs, &dir, &args.shard_ports, Pass::Last).await?
         }
         (.., Some(file)) => match &jobs[..] {
             [job] => vec![job.create_node(file.as_deref()).await?],
@@ -249,6 +252,37 @@ pub(super) async fn run(args: RestoreArgs) -> anyhow::Result<()> {
     }
     service::describe(&jobs, &outcomes).print(args.place.output);
     Ok(())
+}
+
+/// Restores in place, archives the replaced disks, and restores again if that has added writes.
+async fn replace_with_last_writes(
+    place: &ArchiveArgs,
+    jobs: &mut [Job],
+    dir: &Path,
+    ports: &[u16],
+) -> anyhow::Result<Vec<Outcome>> {
+    let first = service::replace(jobs, dir, ports, Pass::First).await?;
+    let warnings = Vec::from_iter(
+        first
+            .iter()
+            .flat_map(|outcome| outcome.withheld_warnings.clone()),
+    );
+
+    let result = if archive_replaced(place, jobs, &first).await {
+        match service::repeat(jobs, dir, ports, first).await {
+            Ok(outcomes) => return Ok(outcomes),
+            Err(error) => Err(error.context("the data was restored without its last writes")),
+        }
+    } else {
+        Ok(first)
+    };
+
+    // The first pass stays in effect, and so do its warnings.
+    for warning in warnings {
+        eprintln!("warning: {warning}");
+    }
+    service::keep_first_pass(jobs, dir)?;
+    result
 }
 
 /// Archives the disks of the restored timelines, and returns whether that may have added writes.
@@ -450,7 +484,7 @@ impl Job {
         };
 
         // The progress file is only informational, so errors in writing it are ignored.
-        let progress = cluster.dir.join(PROGRESS);
+        let progress = cluster.dir.join(supervisor::shards::RESTORE_PROGRESS);
         let mut restore = std::pin::pin!(self.restore(&data, &node));
         loop {
             if let Ok(result) = tokio::time::timeout(PROGRESS_INTERVAL, &mut restore).await {
@@ -529,6 +563,8 @@ impl Job {
             next_step: format!("start node {id}, then add the others with `pontoon admin add`"),
             replaced: None,
             is_unchanged: None,
+            last_served: None,
+            withheld_warnings: Vec::new(),
         })
     }
 }
@@ -551,7 +587,7 @@ impl Outcome {
             self.next_step,
             report.text("the backup")
         );
-        if let Some(old_id) = &self.replaced {
+        if let Some(old_id) = self.old_cluster() {
             text += &format!(
                 "\nthe old nodes are kept in {} for {} days; to make their last writes restorable, \
                  run: {}",
@@ -573,6 +609,15 @@ impl Outcome {
             "replaced": self.replaced,
         });
         Printout { text, json }
+    }
+
+    /// The replaced cluster whose disks may have writes that the archive lacks.
+    fn old_cluster(&self) -> Option<&String> {
+        let is_kept = |id: &&String| replaced::path(&self.dir, id).exists();
+        self.last_served
+            .as_ref()
+            .filter(is_kept)
+            .or(self.replaced.as_ref())
     }
 
     /// The command that archives the last writes of the replaced cluster `old_id`.

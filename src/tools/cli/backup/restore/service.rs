@@ -21,7 +21,8 @@ use pontoon_reconciler::{EventKind, Reporter};
 use pontoon_supervisor::encryption;
 use pontoon_supervisor::shards::{self, resize};
 use pontoon_supervisor::{
-    self as supervisor, ClusterDir, NodeSpec, SpecOverrides, managed, replaced, restore_warnings,
+    self as supervisor, ClusterDir, NodeSpec, SpecOverrides, StatusFile, managed, replaced,
+    restore_warnings,
 };
 
 use super::super::shards::Printout;
@@ -34,6 +35,15 @@ enum Scope {
     NewService,
     AllShards,
     OneShard,
+}
+
+/// Whether another restore may follow within the same command.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Pass {
+    /// The data may still lack its last writes, so the service must not start afterwards until the
+    /// last pass has run, or [`keep_first_pass`] is called.
+    First,
+    Last,
 }
 
 struct Shard {
@@ -50,6 +60,8 @@ struct Shard {
 struct Switch {
     node: NodeSpec,
     cluster_id: String,
+    /// The ID of the cluster before the switch.
+    previous_id: String,
 }
 
 /// What this process has found while it loaded a shard.
@@ -72,6 +84,7 @@ struct Restore<'a> {
     jobs: &'a mut [Job],
     root: &'a Path,
     scope: Scope,
+    pass: Pass,
     /// The ports that a console has assigned to the shards.
     ports: &'a [u16],
     shards: Vec<Shard>,
@@ -93,6 +106,24 @@ impl Shard {
             switch: None,
             loaded: None,
         }
+    }
+
+    /// The ID of the cluster that a supervisor has last run in this directory.
+    fn last_served(&self) -> Option<String> {
+        Some(StatusFile::read(&self.dir).ok()?.cluster_id)
+    }
+
+    /// Whether `switch` belongs to an unfinished restore of this directory.
+    fn awaits(&self, switch: &Switch) -> bool {
+        let Some(cluster) = &self.cluster else {
+            return false;
+        };
+
+        let is_known =
+            [&switch.previous_id, &switch.cluster_id].contains(&&cluster.spec.cluster_id);
+        let has_data = cluster.node_dir(switch.node.id).join("data").is_dir();
+        let has_run = self.last_served().as_ref() == Some(&switch.cluster_id);
+        is_known && has_data && !has_run
     }
 
     fn hold(dir: &Path) -> anyhow::Result<Shard> {
@@ -137,6 +168,7 @@ pub(super) async fn replace(
     jobs: &mut [Job],
     root: &Path,
     ports: &[u16],
+    pass: Pass,
 ) -> anyhow::Result<Vec<Outcome>> {
     shards::refuse_shard(root, "--shard and --in-place")?;
     let count = shard_count(jobs);
@@ -168,7 +200,18 @@ pub(super) async fn replace(
     if shards::unfinished_restore(root).is_some() {
         shards::begin_restore(root, b"")?;
     }
-    Restore::new(jobs, root, scope, ports, held)?.run().await
+    let restore = Restore::new(jobs, root, scope, ports, held)?;
+    Restore { pass, ..restore }.run().await
+}
+
+/// Lets the service start with the data of a [`Pass::First`], unless a later pass has been accepted.
+pub(super) fn keep_first_pass(jobs: &[Job], root: &Path) -> anyhow::Result<()> {
+    let is_whole = jobs.len() == usize::from(shard_count(jobs));
+    let is_unaccepted = shards::unfinished_restore(root).is_some_and(|record| record.is_empty());
+    if is_whole && is_unaccepted && managed::refuse(root, "").is_ok() {
+        shards::end_restore(root)?;
+    }
+    Ok(())
 }
 
 /// Finishes a restore of the stopped service in `root` that was interrupted after its verdict. A
@@ -191,6 +234,12 @@ pub(crate) async fn resume(root: &Path) -> anyhow::Result<()> {
         return Ok(());
     };
     for (shard, switch) in held.iter_mut().zip(switches) {
+        ensure!(
+            shard.awaits(&switch),
+            "{} is left from another restore, so nothing was changed; delete that file if the \
+             service has run since its last restore, and otherwise repeat that restore",
+            root.join("restoring").display()
+        );
         shard.switch = Some(switch);
     }
 
@@ -208,7 +257,7 @@ pub(super) async fn repeat(
     ports: &[u16],
     first: Vec<Outcome>,
 ) -> anyhow::Result<Vec<Outcome>> {
-    let mut outcomes = replace(jobs, root, ports).await?;
+    let mut outcomes = replace(jobs, root, ports, Pass::Last).await?;
     for (outcome, first) in outcomes.iter_mut().zip(first) {
         // The first restore's node has never run, so it must not become a timeline.
         let unused = std::mem::replace(&mut outcome.replaced, first.replaced);
@@ -234,6 +283,7 @@ impl<'a> Restore<'a> {
             jobs,
             root,
             scope,
+            pass: Pass::Last,
             ports,
             shards,
             layout: Layout {
@@ -252,12 +302,21 @@ impl<'a> Restore<'a> {
         loop {
             match restore::advance(&mut self).await {
                 Ok(None) => {}
-                Ok(Some(_)) => return self.failure.map_or(Ok(self.outcomes), Err),
+                Ok(Some(_)) => break,
                 // Before the verdict, any error rolls the restore back.
                 Err(error) if self.verdict.is_none() => self.failure = Some(error),
                 Err(error) => return Err(self.failure.unwrap_or(error)),
             }
         }
+
+        if let Some(first) = self
+            .outcomes
+            .first_mut()
+            .filter(|_| self.pass == Pass::First)
+        {
+            first.withheld_warnings = self.warnings;
+        }
+        self.failure.map_or(Ok(self.outcomes), Err)
     }
 
     async fn prepare(&mut self, at: usize) -> anyhow::Result<()> {
@@ -295,13 +354,17 @@ impl<'a> Restore<'a> {
     fn sets_layout(&self) -> bool {
         match self.scope {
             Scope::NewService => true,
-            Scope::AllShards => {
-                self.shards.len() > 1
-                    || shards::has_had_shards(self.root)
-                    || shards::unfinished_restore(self.root).is_some()
-            }
+            Scope::AllShards => self.shards.len() > 1 || shards::has_had_shards(self.root),
             Scope::OneShard => false,
         }
+    }
+
+    /// Whether the service must not start after this restore. A console instead repeats a command
+    /// that was interrupted, and reports one that has failed.
+    fn holds_service(&self) -> bool {
+        self.pass == Pass::First
+            && self.scope == Scope::AllShards
+            && managed::refuse(self.root, "").is_ok()
     }
 
     /// Makes a shard follow the verdict, and releases its directory.
@@ -342,6 +405,8 @@ impl<'a> Restore<'a> {
             next_step: format!("start the cluster with: {command}"),
             replaced,
             is_unchanged: loaded.is_unchanged,
+            last_served: shard.last_served(),
+            withheld_warnings: Vec::new(),
         });
         Ok(())
     }
@@ -359,7 +424,9 @@ impl Reporter for Warnings {
 impl Reporter for Restore<'_> {
     async fn report(&mut self, kind: EventKind, text: String) {
         self.warnings.push(text.clone());
-        Warnings.report(kind, text).await;
+        if self.pass == Pass::Last {
+            Warnings.report(kind, text).await;
+        }
     }
 }
 
@@ -446,7 +513,9 @@ impl Platform for Restore<'_> {
         }
         restore_warnings::write(&self.shards[0].dir, &self.warnings)?;
 
-        if self.sets_layout() {
+        if self.holds_service() {
+            shards::begin_restore(self.root, b"")?;
+        } else if self.sets_layout() {
             let switches = self.shards.iter().filter_map(|shard| shard.switch.clone());
             let record = Record {
                 count: layout.count,
@@ -475,19 +544,21 @@ impl Platform for Restore<'_> {
     }
 
     async fn finish(&mut self) -> anyhow::Result<()> {
-        if !self.sets_layout() {
-            return Ok(());
+        if self.sets_layout() {
+            resize::shrink(self.root, self.layout.count)?;
+            resize::retire(self.root).await?;
+            resize::end(self.root, self.layout.goal)?;
         }
-
-        resize::shrink(self.root, self.layout.count)?;
-        resize::retire(self.root).await?;
-        resize::end(self.root, self.layout.goal)?;
-        if let Some(goal) = self.layout.goal {
+        if let Some(goal) = self.layout.goal.filter(|_| self.sets_layout()) {
             eprintln!(
                 "warning: the service was being changed to {goal} shards at that time; start it, and \
                  finish with `pontoon cluster reshard {goal} --dir {}`",
                 self.root.display()
             );
+        }
+
+        if self.scope == Scope::OneShard || self.holds_service() {
+            return Ok(());
         }
         shards::end_restore(self.root)
     }
@@ -573,7 +644,12 @@ async fn load_first_node(job: &Job, cluster: &mut ClusterDir) -> anyhow::Result<
         restored,
         is_unchanged: None,
     };
-    Ok((Switch { node, cluster_id }, loaded))
+    let switch = Switch {
+        node,
+        previous_id: cluster_id.clone(),
+        cluster_id,
+    };
+    Ok((switch, loaded))
 }
 
 async fn load_further_node(
@@ -601,7 +677,12 @@ async fn load_further_node(
         restored,
         is_unchanged: is_same,
     };
-    Ok((Switch { node, cluster_id }, loaded))
+    let switch = Switch {
+        node,
+        cluster_id,
+        previous_id: cluster.spec.cluster_id.clone(),
+    };
+    Ok((switch, loaded))
 }
 
 /// Whether a restored node has the same data as the nodes that it replaces, judging by the disks on
@@ -662,7 +743,7 @@ pub(super) fn describe(jobs: &[Job], outcomes: &[Outcome]) -> Printout {
         Report::of(&first.installed).text("the backup"),
     ]);
 
-    if let Some(old_id) = &first.replaced {
+    if let Some(old_id) = first.old_cluster() {
         lines.push(format!(
             "the old nodes are kept for {} days; to make their last writes restorable, run: {}",
             replaced::GRACE_DAYS,
