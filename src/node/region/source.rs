@@ -98,21 +98,31 @@ impl Proof {
     }
 }
 
+/// Whether a standby is following, and is not the caller that has sent `theirs`.
+fn has_other_standby(region: &Region, theirs: &RegionHello) -> bool {
+    region.follower.receiver_count() > 0 && *region.follower.borrow() != theirs.cluster_id
+}
+
 /// Answers the first message, and checks the request that follows it.
 async fn answer<'a>(
     region: &'a Region,
     connection: &mut Connection,
-    theirs: RegionHello,
+    mut theirs: RegionHello,
 ) -> Result<Request<'a>, Error> {
     let primary = Primary::of(&region.group)?;
     let peer = driver::find_peer(region, primary).await?;
+
+    // After a restart, the source must ask its real standby whether that has been promoted.
+    if has_other_standby(region, &theirs) {
+        theirs.endpoint.clear();
+    }
     primary.observe(&peer, &theirs).await?;
 
     let own = primary.hello(peer.link).await?;
     connection.writer.send(Body::Hello(own)).await?;
 
     let request = connection.reader.receive().await?;
-    if region.follower.receiver_count() > 0 && *region.follower.borrow() != theirs.cluster_id {
+    if has_other_standby(region, &theirs) {
         // A standby that has just been replaced may not have closed its connection yet.
         return Err(Error::interrupted(
             "the source already has another standby; an invitation serves only one",

@@ -288,3 +288,20 @@ def test_detaching_revokes_the_link(new_cluster, stack):
     wait_problem(west, "TLS handshake failed")
     assert west.client().get("private") is None
     assert "region" not in dev("status", east)
+
+
+def test_a_second_use_of_an_invitation_does_not_redirect_the_source(new_cluster, tmp_path):
+    east = new_cluster()
+    file = tmp_path / "west.json"
+    dev("invite", east, "--out", file)
+    west = new_cluster("hobbyist", "--standby-of", file)
+    wait_equal(east, west)
+
+    flags = ["--dir", tmp_path / "twin", "--port", free_port(), "--standby-of", file]
+    assert "already has another standby" in pontoon("dev", *flags, check=False).stderr
+
+    # A source that restarts asks this address whether the standby has been promoted.
+    east.stop()
+    west.stop()
+    east.start()
+    assert wait_for("the peer", lambda: region(east)["peer"]) == f"localhost:{west.port()}"
