@@ -5,6 +5,7 @@
 //! unchanged.
 
 mod pair;
+mod report;
 pub(crate) mod service;
 
 use std::net::IpAddr;
@@ -250,7 +251,7 @@ pub(super) async fn run(args: RestoreArgs) -> anyhow::Result<()> {
     for (job, outcome) in jobs.iter().zip(&outcomes) {
         job.warn_of_gaps(outcome, time_ms);
     }
-    service::describe(&jobs, &outcomes).print(args.place.output);
+    report::describe(&jobs, &outcomes).print(args.place.output);
     Ok(())
 }
 

@@ -4,30 +4,29 @@
 //! Invariant: a restore that is interrupted before its verdict leaves the service's data as it was.
 //! After the verdict, the next start finishes the restore before any node runs.
 
+mod load;
+
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context, ensure};
+use anyhow::ensure;
 use serde::{Deserialize, Serialize};
 
 use pontoon_backup::chain;
-use pontoon_backup::rules::{Report, SavedRules};
+use pontoon_backup::rules::SavedRules;
 use pontoon_backup::shards::coverage::{self, Layout, RestoredShard};
 use pontoon_backup::target::Target;
-use pontoon_common::time::stamp;
 use pontoon_keyspace::shard::SlotMap;
-use pontoon_node::stopped::StoppedNode;
 use pontoon_reconciler::restore::{self, Observed, Platform, Stage, Task, Verdict};
 use pontoon_reconciler::{EventKind, Reporter};
-use pontoon_supervisor::encryption;
 use pontoon_supervisor::shards::{self, resize};
 use pontoon_supervisor::{
     self as supervisor, ClusterDir, NodeSpec, SpecOverrides, StatusFile, managed, replaced,
     restore_warnings,
 };
 
-use super::super::shards::Printout;
+use self::load::{current_rules, load_first_node, load_further_node};
 use super::super::{discard, rules};
-use super::{Job, NodeRestored, Outcome, RESTORE_GAP_MAX_MS, is_unused, pair, remove_leftovers};
+use super::{Job, NodeRestored, Outcome, is_unused, pair, remove_leftovers};
 
 /// What a restore writes to.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -597,161 +596,4 @@ fn outdated_warning((_, slots): &NodeRestored, count: u16) -> Option<String> {
              their keys back, restore all shards to one time"
         )
     })
-}
-
-/// Returns the current users and settings for `own`, one of the `held` clusters. If its disks are
-/// lost, another shard has a copy. Shard 0 would otherwise give outdated ones to the whole service.
-async fn current_rules(
-    root: &Path,
-    own: &ClusterDir,
-    held: &[&ClusterDir],
-) -> anyhow::Result<Option<SavedRules>> {
-    // A shard that the restore has added has no disks yet.
-    let mut found = if own.spec.formed {
-        rules::on_disks(own).await
-    } else {
-        Vec::new()
-    };
-
-    // A console keeps a current copy, and its other shards may be running.
-    let saved = rules::saved(own);
-    let needs_copy = found.is_empty() && !shards::is_managed(root);
-    let dirs = shards::dirs(&root.canonicalize()?)?;
-    for dir in dirs.iter().filter(|dir| needs_copy && **dir != own.dir) {
-        let copies = match held.iter().find(|other| other.dir == *dir) {
-            Some(other) => rules::on_disks(other).await,
-            None => rules::on_disks(&supervisor::hold(dir)?).await,
-        };
-        if !copies.is_empty() {
-            return Ok(copies.into_iter().max_by_key(SavedRules::position));
-        }
-    }
-
-    found.splice(..0, saved);
-    Ok(found.into_iter().max_by_key(SavedRules::position))
-}
-
-async fn load_first_node(job: &Job, cluster: &mut ClusterDir) -> anyhow::Result<(Switch, Loaded)> {
-    let node = cluster.spec.nodes.first().cloned();
-    let node = node.context("the cluster directory lists no node")?;
-    // After an interrupted restore, the node then counts as having lost its disk, instead of
-    // starting a new, empty cluster.
-    cluster.set_formed(&[node.id])?;
-
-    let cluster_id = cluster.spec.cluster_id.clone();
-    let restored = job.restore_supervised(cluster, &node, &cluster_id).await?;
-    let loaded = Loaded {
-        restored,
-        is_unchanged: None,
-    };
-    let switch = Switch {
-        node,
-        previous_id: cluster_id.clone(),
-        cluster_id,
-    };
-    Ok((switch, loaded))
-}
-
-async fn load_further_node(
-    job: &mut Job,
-    cluster: &mut ClusterDir,
-) -> anyhow::Result<(Switch, Loaded)> {
-    let is_newest = job.request.target == Target::Newest;
-    let is_own = job.archive.repository.service() == cluster.spec.cluster_id;
-    if is_newest && is_own {
-        job.source_memory_mib.get_or_insert(cluster.spec.memory_mib);
-    }
-
-    let node = cluster.prepare_node()?;
-    let node_dir = cluster.node_dir(node.id);
-    remove_leftovers(&node_dir.join("data"))?;
-    let cluster_id = supervisor::new_cluster_id();
-    let result = job.restore_supervised(cluster, &node, &cluster_id).await;
-    let restored = result.inspect_err(|_| discard(&node_dir))?;
-
-    let has_same_data = || has_same_data(cluster, &node, &cluster_id);
-    let is_same = is_newest
-        .then(|| tokio::task::block_in_place(has_same_data))
-        .flatten();
-    let loaded = Loaded {
-        restored,
-        is_unchanged: is_same,
-    };
-    let switch = Switch {
-        node,
-        cluster_id,
-        previous_id: cluster.spec.cluster_id.clone(),
-    };
-    Ok((switch, loaded))
-}
-
-/// Whether a restored node has the same data as the nodes that it replaces, judging by the disks on
-/// this machine; `None` if none can be read. Performs blocking I/O.
-fn has_same_data(cluster: &ClusterDir, node: &NodeSpec, new_id: &str) -> Option<bool> {
-    let read = |node: u64, cluster_id: &str| {
-        let disk = StoppedNode::open(&cluster.node_dir(node).join("data"), cluster_id).ok()?;
-        Some((disk.last(), disk.digest().ok()??))
-    };
-
-    let spec = &cluster.spec;
-    let old_nodes = spec.nodes.iter().filter(|old| !spec.is_witness(old));
-    let (_, old) = old_nodes
-        .filter_map(|old| {
-            let _unlocked = encryption::unlock_stopped(&cluster.dir, old.id).ok()?;
-            read(old.id, &spec.cluster_id)
-        })
-        .max()?;
-
-    let data = cluster.node_dir(node.id).join("data");
-    let _unlocked = encryption::unlock_new(&data, node).ok()?;
-    read(node.id, new_id).map(|(_, new)| new == old)
-}
-
-/// Describes the `outcomes` of the `jobs`.
-pub(super) fn describe(jobs: &[Job], outcomes: &[Outcome]) -> Printout {
-    let first = &outcomes[0];
-    if jobs[0].archive.shard.is_none_or(|shard| shard.count == 1) {
-        return first.describe();
-    }
-
-    let part = |(job, outcome): (&Job, &Outcome)| {
-        let restored = &outcome.restored;
-        let printout = Printout {
-            text: format!(
-                "restored to log index {} ({})",
-                restored.index,
-                stamp(restored.time_ms)
-            ),
-            ..outcome.describe()
-        };
-        (job.archive.shard.map_or(0, |shard| shard.number), printout)
-    };
-    let parts = Printout::of_shards(jobs.iter().zip(outcomes).map(part).collect());
-
-    let mut lines = vec![parts.text];
-    let times = outcomes.iter().map(|outcome| outcome.restored.time_ms);
-    let earliest = times.clone().min().unwrap_or(0);
-    if times.max().unwrap_or(0) - earliest > RESTORE_GAP_MAX_MS {
-        let time = stamp(earliest);
-        lines.push(format!(
-            "the shards end at different times; --time {time} restores all to one"
-        ));
-    }
-    lines.extend([
-        first.next_step.clone(),
-        "each restored shard has one node and a new cluster id; take a new full backup".into(),
-        Report::of(&first.installed).text("the backup"),
-    ]);
-
-    if let Some(old_id) = first.old_cluster() {
-        lines.push(format!(
-            "the old nodes are kept for {} days; to make their last writes restorable, run: {}",
-            replaced::GRACE_DAYS,
-            first.archive_command(old_id)
-        ));
-    }
-    Printout {
-        text: lines.join("\n"),
-        json: parts.json,
-    }
 }
