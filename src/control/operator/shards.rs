@@ -160,7 +160,7 @@ impl Pass<'_> {
     }
 
     /// Starts the first cluster of a shard other than 0. That of a standby region has no nodes until
-    /// it is told what to copy. Returns false while the state of shard 0 does not list the shard.
+    /// it has a request to copy. Returns false while the state of shard 0 does not list the shard.
     pub(crate) async fn create_shard(&mut self) -> anyhow::Result<bool> {
         let first = self.first_state();
         let Some(first) = first.filter(|first| self.own_number() < first.layout.count()) else {

@@ -2,8 +2,8 @@
 //! which has a supervisor of its own. A standby region can thus take a copy, and follow a change of
 //! its source's shards, while its console is down.
 //!
-//! Invariant: the caller holds the lock of [`region::try_lock`] or has begun a switch. The console
-//! starts no shard in either case.
+//! Invariant: the caller holds the lock of [`region::try_lock`] or has started a switch. The
+//! console starts no shard in either case.
 
 use std::path::Path;
 
