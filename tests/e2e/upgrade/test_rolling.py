@@ -18,7 +18,7 @@ from ports import STEADY, free_port
 from release_data import MASTER_KEY, read_data, write_data
 
 OLD_BIN = release_binary("0.1.0")
-NEWEST_VERSION = 5
+NEWEST_VERSION = 6
 REFUSAL = "this command needs a newer cluster version"
 # What release 0.1.0 says about data of a later cluster version.
 TOO_OLD = f"version {NEWEST_VERSION} of the mutations is in force in this service"

@@ -11,7 +11,7 @@ use pontoon_module::ValueType;
 use super::Mutation;
 
 /// The newest version that this build supports. Each version includes all earlier mutation kinds.
-const NEWEST: u32 = 5;
+const NEWEST: u32 = 6;
 /// The version of the mutations of system tables. They are always allowed, because they write the
 /// cluster version itself.
 pub(super) const ANY: u32 = 0;
@@ -53,6 +53,16 @@ pub const CLIENT_PROTOCOLS: u32 = 5;
 /// From this version, a service can have a standby region. An older node would keep writing after a
 /// handover.
 pub const REGIONS: u32 = 5;
+
+/// From this version, a script across shards sends its commands to the shards of their keys, and a
+/// transaction has one time. An older node could not run those steps, or keep their locks.
+pub const REMOTE_CALLS: u32 = 6;
+/// From this version, a service with shards has several databases. An older node would move only
+/// the keys of database 0.
+pub const SHARDED_DATABASES: u32 = 6;
+/// From this version, a service with shards has search indexes. An older node would answer a query
+/// from its own shard alone.
+pub const SHARDED_SEARCH: u32 = 6;
 
 /// The name of the system table entry that records the current cluster version.
 pub const NAME: &[u8] = b"in force";
@@ -149,9 +159,9 @@ mod tests {
     #[test]
     fn an_unsupported_version_names_the_required_release() {
         assert_eq!(check(entry(supported()).as_bytes()), Ok(()));
-        let message = check(b"7 2.5.0").unwrap_err().to_string();
+        let message = check(b"70 2.5.0").unwrap_err().to_string();
         assert!(
-            message.contains("version 7 ") && message.contains("Pontoon 2.5.0;"),
+            message.contains("version 70 ") && message.contains("Pontoon 2.5.0;"),
             "{message}"
         );
         assert!(check(b"?").is_err());
