@@ -1,9 +1,16 @@
 //! The arguments of the SCAN family, and the collection scan that HSCAN, SSCAN and ZSCAN share.
 //!
 //! A cursor is a position in the order of the elements' hash values, so it stays valid after a
-//! resize, a restart or a failover. As in Redis, options are parsed only after the key is found, so
-//! scanning a missing key returns an empty result even if an option is invalid.
+//! resize, a restart or a failover. Each shard orders the elements differently, so the cursor of a
+//! collection also names its shard, and any other shard starts the scan again.
+//!
+//! As in Redis, options are parsed only after the key is found, so scanning a missing key returns
+//! an empty result even if an option is invalid.
 
+use pontoon_keyspace::mutation::version;
+use pontoon_keyspace::shard::Ownership;
+use pontoon_keyspace::types::hash_table::{CURSOR_STEP, position};
+use pontoon_keyspace::{Keyspace, SystemTables};
 use pontoon_resp::ReplyBuffer;
 use pontoon_resp::glob;
 
@@ -123,6 +130,40 @@ pub fn cursor(arg: &[u8]) -> Result<u64, CommandError> {
     } else {
         value
     })
+}
+
+/// The cursor of HSCAN, SSCAN or ZSCAN.
+pub(crate) struct CollectionCursor {
+    /// Where this shard continues the scan.
+    pub position: u64,
+    shard: u64,
+}
+
+impl CollectionCursor {
+    pub(crate) fn parse(keyspace: &Keyspace, arg: &[u8]) -> Result<Self, CommandError> {
+        let given = cursor(arg)?;
+
+        // The cursors of an older release name no shard, and it would misread ours.
+        if keyspace.system.cluster_version() < version::REMOTE_CALLS || given > position(u64::MAX) {
+            return Ok(CollectionCursor {
+                position: given,
+                shard: 0,
+            });
+        }
+
+        let shard = Ownership::of(&keyspace.system).map_or(0, |own| own.number.into());
+        let is_own = given % CURSOR_STEP == shard;
+        let position = if is_own { given - shard } else { 0 };
+        Ok(CollectionCursor { position, shard })
+    }
+
+    /// The client's next cursor, after a page that has ended at `position`.
+    pub(crate) fn next(&self, position: u64) -> u64 {
+        if position == 0 {
+            return 0;
+        }
+        position - position % CURSOR_STEP + self.shard
+    }
 }
 
 /// Writes the reply for a missing key: cursor 0 and no elements.

@@ -32,6 +32,8 @@ const BUCKET_MAX: usize = 96;
 const MERGE_MAX: usize = BUCKET_MAX / 3;
 /// The right shift that turns a hash into its 31-bit scan position, which serves as a cursor.
 const POSITION_SHIFT: u32 = 33;
+/// A scan returns only multiples of this number, which leaves room for a shard's number.
+pub const CURSOR_STEP: u64 = 16;
 /// Like `POSITION_SHIFT`, for the 48-bit cursors of release 0.1.0, which a client may hold during
 /// an upgrade.
 const WIDE_POSITION_SHIFT: u32 = 16;
@@ -598,11 +600,12 @@ impl<T> RawTable<T> {
 
             let mut last = None;
             for &(position, item) in &found {
-                if !wants_more && last != Some(position) {
-                    return position;
+                let group = position - position % CURSOR_STEP;
+                if !wants_more && last != Some(group) {
+                    return group;
                 }
                 wants_more &= visit(item);
-                last = Some(position);
+                last = Some(group);
             }
 
             let next = u64::from(bucket.prefix) + 1;

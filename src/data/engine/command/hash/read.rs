@@ -245,7 +245,7 @@ pub(super) fn hscan(
     args: Args<'_>,
     out: &mut ReplyBuffer,
 ) -> Result<(), CommandError> {
-    let cursor = scan::cursor(args[2])?;
+    let cursor = scan::CollectionCursor::parse(ctx.ks, args[2])?;
     let Some(hash) = ctx.live_hash(args[1])? else {
         scan::nothing(out);
         return Ok(());
@@ -253,7 +253,7 @@ pub(super) fn hscan(
 
     let (options, names_only) = scan::options_with(args, scan::NOVALUES)?;
     let mut found = ScratchVec::new();
-    let next = hash.scan(cursor, options.count, |field, value| {
+    let next = hash.scan(cursor.position, options.count, |field, value| {
         if options.matches(field) {
             found.push_copy(field, |copy| copy);
             if !names_only {
@@ -263,7 +263,7 @@ pub(super) fn hscan(
     });
     let found = found.finish()?;
 
-    scan::reply(out, next, |out| {
+    scan::reply(out, cursor.next(next), |out| {
         found.iter().for_each(|item| out.bulk(item));
         found.len()
     });

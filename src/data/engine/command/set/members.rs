@@ -275,7 +275,7 @@ pub(super) fn sscan(
     args: Args<'_>,
     out: &mut ReplyBuffer,
 ) -> Result<(), CommandError> {
-    let cursor = scan::cursor(args[2])?;
+    let cursor = scan::CollectionCursor::parse(ctx.ks, args[2])?;
     let Some(set) = ctx.set(args[1])? else {
         scan::nothing(out);
         return Ok(());
@@ -283,14 +283,14 @@ pub(super) fn sscan(
 
     let options = scan::options(args)?;
     let mut found = ScratchVec::new();
-    let next = set.scan(cursor, options.count, |member| {
+    let next = set.scan(cursor.position, options.count, |member| {
         if options.matches(member) {
             found.push_copy(member, |copy| copy);
         }
     });
     let found = found.finish()?;
 
-    scan::reply(out, next, |out| {
+    scan::reply(out, cursor.next(next), |out| {
         found.iter().for_each(|member| out.bulk(member));
         found.len()
     });

@@ -169,7 +169,7 @@ pub(super) fn zscan(
     args: Args<'_>,
     out: &mut ReplyBuffer,
 ) -> Result<(), CommandError> {
-    let cursor = scan::cursor(args[2])?;
+    let cursor = scan::CollectionCursor::parse(ctx.ks, args[2])?;
     let Some(zset) = ctx.zset(args[1])? else {
         scan::nothing(out);
         return Ok(());
@@ -180,14 +180,14 @@ pub(super) fn zscan(
     // for a skiplist than for a listpack.
     let is_skiplist = zset.encoding() == "skiplist";
     let mut found = ScratchVec::new();
-    let next = zset.scan(cursor, options.count, |member, score| {
+    let next = zset.scan(cursor.position, options.count, |member, score| {
         if options.matches(member) {
             found.push_copy(member, |copy| (copy, score));
         }
     });
     let found = found.finish()?;
 
-    scan::reply(out, next, |out| {
+    scan::reply(out, cursor.next(next), |out| {
         for (member, score) in &found {
             out.bulk(member);
             if no_scores {
