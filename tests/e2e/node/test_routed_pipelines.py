@@ -109,3 +109,14 @@ def test_a_write_overtakes_one_on_another_shard_unless_writes_are_ordered(
 
     assert [connection.reply(), connection.reply()] == ["+OK", "+OK"]
     assert observer.mget(MIDDLE, later) == [b"payload", b"job"]
+
+
+def test_a_transaction_does_not_wait_for_earlier_ones_on_other_shards(service, connection):
+    transactions = [["MULTI", f"INCR {key}", "EXEC"] for key in (FAR, MIDDLE, FAR, MIDDLE)]
+    observer = service.shards[1].client()
+    with suspended(service.shards[2]):
+        send(connection, [request for requests in transactions for request in requests])
+        wait_for("the later transactions", lambda: observer.get(MIDDLE) == b"2")
+
+    replies = [connection.reply() for _ in range(12)]
+    assert replies[2::3] == [[":1"], [":1"], [":2"], [":2"]]

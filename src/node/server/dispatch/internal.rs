@@ -9,7 +9,7 @@ use pontoon_engine::command::{Args, table};
 use pontoon_resp::ReplyBuffer;
 
 use super::steps::Step;
-use super::{DispatchResult, NOT_IN_MULTI, Request, Stop, execute, parts, refuse};
+use super::{DispatchResult, NOT_IN_MULTI, REPLIED, Request, Stop, execute, parts, refuse};
 use crate::{Server, Session, shards};
 
 /// The kinds of internal request.
@@ -17,6 +17,9 @@ use crate::{Server, Session, shards};
 pub(crate) enum Internal {
     /// A router's step of a blocking command, or its change to the session.
     Step(Step),
+    /// The UNWATCH with which a router starts each transaction. It is not the client's command, so
+    /// the client's permissions do not apply.
+    Unwatch,
     /// A request for this shard's part of a transaction across shards.
     Part,
     /// A request of another shard or of a controller, which `shards::requests` answers.
@@ -30,6 +33,8 @@ impl Internal {
             None
         } else if let Some(step) = Step::of(session, args) {
             Some(Internal::Step(step))
+        } else if args == [b"UNWATCH"] && session.client.is_routed() && session.multi.is_none() {
+            Some(Internal::Unwatch)
         } else if shards::is_request(session, args) {
             Some(Internal::Management)
         } else {
@@ -48,6 +53,11 @@ impl Internal {
     ) -> DispatchResult {
         match self {
             Internal::Step(step) => step.run(server, core, session, args, out),
+            Internal::Unwatch => {
+                session.unwatch();
+                out.ok();
+                REPLIED
+            }
             Internal::Part => parts::serve(server, core, session, args, out),
             Internal::Management => serve_management(server, core, session, args, out),
         }

@@ -11,13 +11,14 @@ use smallvec::SmallVec;
 use pontoon_common::fault_injection;
 use pontoon_engine::EngineState;
 use pontoon_engine::command::Args;
-use pontoon_engine::command::table::{self, Control, Flags, Spec};
+use pontoon_engine::command::table::{self, Control, Flags, Properties, Spec};
 use pontoon_keyspace::shard::Ownership;
 
 use super::{Router, Target};
 use crate::Session;
 use crate::dispatch::slots;
 use crate::pending_replies::PendingReplies;
+use crate::shards::scripts::each_command;
 
 /// The number and the bytes of requests after which a connection waits for all their replies.
 const PENDING_MAX: usize = 1024;
@@ -75,8 +76,20 @@ impl Router {
         spec: &Spec,
         args: Args<'_>,
     ) -> bool {
+        // MULTI and the commands after it only fill the session's queue.
+        let is_queued = session.multi.is_some() && !spec.has_property(Properties::NEVER_QUEUED);
+        if is_queued || spec.control == Control::Multi {
+            self.may_forward = false;
+            return self.must_drain;
+        }
+
         // A command without keys may change the session, or depend on the effects of all before it.
-        let is_keyless = table::routed_keys(spec, args).is_empty() || spec.has(Flags::PUBSUB);
+        let mut is_keyless = spec.control == Control::Exec && session.is_watching();
+        each_command(session, spec, args, |spec, args| {
+            is_keyless |= table::routed_keys(spec, args).is_empty() || spec.has(Flags::PUBSUB);
+        });
+        let slots = slots::of_request(session, spec, args);
+        is_keyless |= slots.is_empty();
         if is_keyless {
             self.note_session_change();
         }
@@ -88,13 +101,12 @@ impl Router {
             return false;
         }
 
-        let overtakes = |own: &Ownership| {
-            self.has_own_part && slots::of_keys(spec, args).all(|slot| own.owns(slot))
-        };
+        let overtakes =
+            |own: &Ownership| self.has_own_part && slots.iter().all(|slot| own.owns(*slot));
         let reorders_slot = self.ownership(core).is_none_or(overtakes);
         let reorders_messages = self.publisher.is_some_and(|shard| {
             self.shards.may_publish(core, session, spec, args)
-                && slots::of_keys(spec, args).any(|slot| self.map.owner(slot) != shard)
+                && slots.iter().any(|slot| self.map.owner(*slot) != shard)
         });
         self.must_drain |= is_keyless || self.is_full() || reorders_slot || reorders_messages;
         self.must_drain
