@@ -13,7 +13,7 @@ use pontoon_keyspace::clock_offset::ClockOffset;
 use pontoon_keyspace::mutation::Mutation;
 use pontoon_keyspace::mutation::codec::{Reader, Writer, get_bytes, get_u64, put_bytes, put_u64};
 use pontoon_keyspace::shard::{Ownership, is_protected};
-use pontoon_keyspace::{Keys, Keyspace};
+use pontoon_keyspace::{KeyRef, Keys, Keyspace, ValueRef};
 use pontoon_resp::slot;
 
 use crate::EngineState;
@@ -39,7 +39,27 @@ pub const MALFORMED: CommandError =
 /// A lower bound of a value's weight, for which it need not be read.
 pub fn weight_of(keyspace: &Keyspace, key: &[u8]) -> usize {
     keyspace.key(0, key).map_or(0, |key| {
-        (key.bytes() as usize).max(key.string_len().unwrap_or(0))
+        let by_length = key
+            .string_len()
+            .unwrap_or_else(|| element_count(key) * ELEMENT_WEIGHT);
+        by_length.max(key.bytes() as usize)
+    })
+}
+
+fn element_count(key: KeyRef<'_>) -> usize {
+    if !matches!(key.type_name(), "list" | "set" | "hash" | "zset" | "stream") {
+        return 0;
+    }
+
+    key.cold_len().unwrap_or_else(|| {
+        key.with_entry(|entry| match entry.value() {
+            ValueRef::List(list) => list.len(),
+            ValueRef::Set(set) => set.len(),
+            ValueRef::Hash(hash) => hash.len(),
+            ValueRef::ZSet(zset) => zset.len(),
+            ValueRef::Stream(stream) => stream.len(),
+            _ => 0,
+        })
     })
 }
 

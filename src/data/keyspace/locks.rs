@@ -4,9 +4,13 @@
 //! stored intents will change, so that a standby does not serve their old values. A standby
 //! region ignores both, and instead *masks* keys (`engine/region/visibility.rs`).
 //!
+//! A command that lists keys, such as KEYS, takes a [`prefix_lock`]. It is a shared lock with a
+//! special name, and keeps other commands from changing or creating any key with that prefix.
+//!
 //! Invariant: a locked key is not changed, expired, evicted or cooled.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::ops::Bound;
 
 use pontoon_common::fault_injection;
 
@@ -26,6 +30,18 @@ const IDLE_CAPACITY: usize = 256;
 
 /// The most keys that are masked one by one. Beyond that, all keys are masked.
 const MASKED_KEYS_MAX: usize = 16 * 1024;
+
+/// The start of the name of a prefix lock. Intents store such names, so it never changes.
+const PREFIX_MARK: &[u8] = b"\0\xffprefix\xff\0";
+
+/// The name of the lock on all keys that start with `prefix`.
+pub fn prefix_lock(prefix: &[u8]) -> Vec<u8> {
+    [PREFIX_MARK, prefix].concat()
+}
+
+pub fn is_prefix_lock(name: &[u8]) -> bool {
+    name.starts_with(PREFIX_MARK)
+}
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Mode {
@@ -62,6 +78,12 @@ impl KeySet {
         self.modes.is_empty()
     }
 
+    pub fn has_prefix_lock(&self) -> bool {
+        let from_mark = (Bound::Included(PREFIX_MARK), Bound::Unbounded);
+        let first = self.modes.range::<[u8], _>(from_mark).next();
+        first.is_some_and(|(name, _)| is_prefix_lock(name))
+    }
+
     pub fn bytes(&self) -> usize {
         self.bytes
     }
@@ -95,6 +117,10 @@ enum Masked {
 }
 
 impl Holders {
+    fn is_written(&self) -> bool {
+        self.writers > 0 || self.intent.is_some()
+    }
+
     fn count(&mut self, mode: Mode) -> &mut u32 {
         match mode {
             Mode::Shared => &mut self.readers,
@@ -106,6 +132,8 @@ impl Holders {
 #[derive(Default)]
 pub struct Locks {
     keys: HashMap<Box<[u8]>, Holders>,
+    /// The prefixes of the prefix locks among `keys`.
+    prefixes: BTreeSet<Box<[u8]>>,
     /// The stored intents that have changes.
     intents: BTreeSet<Ticket>,
     /// The memory of the locks, intents and decisions.
@@ -231,7 +259,23 @@ impl Locks {
         }
     }
 
+    /// Whether a prefix lock covers a change of `key`, or `key` is a prefix lock that covers one.
+    fn conflicts_by_prefix(&self, key: &[u8], mode: Mode) -> bool {
+        if mode == Mode::Exclusive {
+            return self.prefixes.iter().any(|prefix| key.starts_with(prefix));
+        }
+
+        key.strip_prefix(PREFIX_MARK).is_some_and(|prefix| {
+            let mut locked = self.keys.iter();
+            locked.any(|(name, holders)| holders.is_written() && name.starts_with(prefix))
+        })
+    }
+
     fn is_masked(&self, key: &[u8]) -> bool {
+        if is_prefix_lock(key) {
+            return self.has_masked_keys();
+        }
+
         let masks_intent = |ticket| self.is_masking() || self.withheld.contains(&ticket);
         let is_masked =
             |holders: &Holders| holders.is_masked || holders.intent.is_some_and(masks_intent);
@@ -264,6 +308,13 @@ impl Locks {
         });
         change(holders);
 
+        if let Some(prefix) = key.strip_prefix(PREFIX_MARK) {
+            if holders.readers > 0 {
+                self.prefixes.insert(prefix.into());
+            } else {
+                self.prefixes.remove(prefix);
+            }
+        }
         if *holders == Holders::default() {
             self.keys.remove(key);
             self.bytes -= bytes;
@@ -276,11 +327,14 @@ impl Locks {
 
 /// Whether a lock keeps others from using `key` in this `mode`.
 pub fn conflicts(keyspace: &Keyspace, key: &[u8], mode: Mode) -> bool {
-    let Some(holders) = Locks::of(keyspace).keys.get(key) else {
-        return false;
-    };
-    let is_written = holders.writers > 0 || holders.intent.is_some();
-    mode == Mode::Exclusive || is_written && !fault_injection::is("read-ignores-lock")
+    let locks = Locks::of(keyspace);
+    if locks.conflicts_by_prefix(key, mode) {
+        return true;
+    }
+
+    locks.keys.get(key).is_some_and(|holders| {
+        mode == Mode::Exclusive || holders.is_written() && !fault_injection::is("read-ignores-lock")
+    })
 }
 
 /// Like [`conflicts`], but a read that would find the key or a field expired counts as a write.
@@ -296,7 +350,7 @@ pub fn conflicts_at(keyspace: &Keyspace, key: &[u8], mode: Mode, now_ms: u64) ->
             keyspace.is_past(stored.expire_at(), now_ms) || keyspace.is_past(first_field, now_ms)
         })
     };
-    Locks::of(keyspace).contains(key) && (conflicts(keyspace, key, mode) || is_due())
+    conflicts(keyspace, key, mode) || Locks::of(keyspace).contains(key) && is_due()
 }
 
 /// Records the use of a key that the request may not have declared. A tentative request collects

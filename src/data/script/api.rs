@@ -1,6 +1,7 @@
 //! The `redis` table (also named `server`), `os.clock`, and `math.random`.
 
 use std::sync::LazyLock;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Instant;
 
 use smallvec::SmallVec;
@@ -94,6 +95,10 @@ fn set_constants(lua: &Lua, more: &[(&str, u32)]) -> Result<()> {
 }
 
 fn call(lua: &Lua, raises: bool) -> Result<()> {
+    if let Some(is_unused) = lua.context().is_reply_unused.get() {
+        is_unused.store(raises && lua.is_result_unused(), Relaxed);
+    }
+
     let resp3 = lua.context().resp3.get();
     lua.context().with_buffer(|reply| {
         match with_command(lua, |host, args| host.call(args, resp3, reply)) {

@@ -4,6 +4,8 @@
 //! them takes quadratic time. This script patches `lstring.c` from the `lua-src` crate and links it
 //! ahead of the library that `mlua` builds from the same crate. The patched object file defines
 //! every symbol of the original, so the linker never loads the original.
+//!
+//! The same file gets `lua/results.c`, which needs Lua's internal types.
 
 use std::error::Error;
 use std::path::{Path, PathBuf};
@@ -18,6 +20,7 @@ const REPLACEMENT: &str = "step = 1; if (l > 128) { h = hash_long_string(str, l)
 
 fn main() -> Result<(), Box<dyn Error>> {
     println!("cargo::rerun-if-changed=lua/hash.c");
+    println!("cargo::rerun-if-changed=lua/results.c");
     let out_dir = PathBuf::from(env::var("OUT_DIR")?);
 
     let source = preprocessed_string_table(&out_dir.join("preprocessed"))?;
@@ -25,10 +28,12 @@ fn main() -> Result<(), Box<dyn Error>> {
         return Err("Lua's string hash has changed: update SAMPLING in this build script".into());
     }
     let patched = out_dir.join("lstring.c");
-    fs::write(
-        &patched,
-        fs::read_to_string("lua/hash.c")? + &source.replace(SAMPLING, REPLACEMENT),
-    )?;
+    let sources = [
+        fs::read_to_string("lua/hash.c")?,
+        source.replace(SAMPLING, REPLACEMENT),
+        fs::read_to_string("lua/results.c")?,
+    ];
+    fs::write(&patched, sources.concat())?;
 
     cc::Build::new()
         .file(patched)

@@ -1,6 +1,6 @@
 //! The state of one VM that its native functions share.
 
-use std::cell::{Cell, RefCell};
+use std::cell::{Cell, OnceCell, RefCell};
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
@@ -18,6 +18,10 @@ pub(crate) struct Context {
     pub loading: RefCell<Option<Vec<Registered>>>,
     /// The state of `math.random`.
     pub random: Cell<u64>,
+    /// See [`crate::Vm::report_unused_replies`].
+    pub is_reply_unused: OnceCell<Arc<AtomicBool>>,
+    /// A script may use the node's free memory divided by this number.
+    pub memory_divisor: Cell<usize>,
     buffer: Cell<Vec<u8>>,
 }
 
@@ -28,6 +32,8 @@ impl Context {
             resp3: Cell::new(false),
             loading: RefCell::new(None),
             random: Cell::new(0x1234_ABCD_330E),
+            is_reply_unused: OnceCell::new(),
+            memory_divisor: Cell::new(1),
             buffer: Cell::default(),
         }
     }

@@ -12,9 +12,14 @@ const ALLOWANCE_MIN: usize = 8 * 1024 * 1024;
 /// Returns the VM's memory limit in bytes for the next script, given that the VM already uses
 /// `used` bytes.
 pub(crate) fn limit(used: usize) -> usize {
+    shared_limit(used, 1)
+}
+
+/// Like [`limit`], for a script that may use only the free memory divided by `divisor`.
+pub(crate) fn shared_limit(used: usize, divisor: usize) -> usize {
     // Leave a margin, because Lua counts neither allocator rounding nor the old block of a table
     // that is being resized.
-    let allowance = (memory::recently_free() / 3 * 2).max(ALLOWANCE_MIN);
+    let allowance = (memory::recently_free() / 3 * 2 / divisor).max(ALLOWANCE_MIN);
     SCRIPT_MEMORY_MAX.min(used.saturating_add(allowance))
 }
 

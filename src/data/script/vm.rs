@@ -172,7 +172,8 @@ impl Vm {
     /// accumulated.
     fn with_memory_limit<T>(&self, f: impl FnOnce(&mut State) -> T) -> T {
         let state = &mut *self.state.lock();
-        let limit = memory::limit(state.used_memory());
+        let divisor = state.context().memory_divisor.get();
+        let limit = memory::shared_limit(state.used_memory(), divisor);
         state.set_memory_limit(limit);
         let result = f(state);
 
@@ -190,6 +191,27 @@ impl Vm {
         state.collect_garbage();
         self.live.store(state.used_memory(), Relaxed);
         self.used.store(state.used_memory(), Relaxed);
+    }
+
+    /// Sets the state of `math.random`, of which the generator uses 48 bits.
+    pub(crate) fn seed_random(&self, seed: u64) {
+        self.state.lock().context().random.set(seed);
+    }
+
+    /// Limits the following scripts to the node's free memory divided by `divisor`, because other
+    /// VMs run at the same time.
+    pub(crate) fn share_memory(&self, divisor: usize) {
+        self.state
+            .lock()
+            .context()
+            .memory_divisor
+            .set(divisor.max(1));
+    }
+
+    /// Makes the VM set `is_unused` before each [`Host::call`]. It is true if the script discards
+    /// the reply, and can notice only whether that is an error.
+    pub(crate) fn report_unused_replies(&self, is_unused: Arc<AtomicBool>) {
+        let _ = self.state.lock().context().is_reply_unused.set(is_unused);
     }
 
     /// Lets the collector free the scripts and functions that were dropped.

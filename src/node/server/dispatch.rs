@@ -8,7 +8,7 @@ mod context;
 mod execute;
 mod internal;
 pub(crate) mod lent_memory;
-mod locks;
+pub(crate) mod locks;
 mod parts;
 mod prerequisites;
 mod repeat;
@@ -133,6 +133,7 @@ fn update_attempts(session: &mut Session, result: &DispatchResult) {
         }
     }
     session.attempts.commands.restart();
+    session.attempts.scripts = 0;
     session.execution.errors_counted = 0;
 }
 

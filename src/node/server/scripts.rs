@@ -6,10 +6,17 @@
 //! Invariant: a slow script does not occupy a connection's thread. After `SCRIPT_INLINE_MAX` it is
 //! stopped, rolled back, and restarted on a dedicated thread (`worker`). No other command runs
 //! until it finishes, and after a delay other clients get BUSY (`busy`).
+//!
+//! A script whose keys are on several shards runs differently: without the engine lock, on a thread
+//! of the `pool`, from where `shards::coordinator::script` sends its commands to their keys.
 
 pub mod busy;
 mod cache;
 pub mod caller;
+pub(crate) mod host;
+pub(crate) mod pool;
+pub(crate) mod program;
+pub(crate) mod seeds;
 pub mod worker;
 
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
@@ -37,6 +44,8 @@ pub struct Scripts {
     pub machine: Mutex<Option<CachedVm>>,
     running: Mutex<Option<Running>>,
     thread: OnceLock<mpsc::Sender<worker::Job>>,
+    pub(crate) pool: pool::Pool,
+    seeds: seeds::Kept,
     /// The VM's last known memory in bytes, and its numbers of libraries and functions.
     pub memory: AtomicUsize,
     pub libraries: AtomicUsize,
@@ -161,7 +170,10 @@ impl Scripts {
         kill: &std::sync::atomic::AtomicBool,
     ) -> Result<(), CommandError> {
         let mut running = self.running.lock();
-        let running = running.as_mut().ok_or(NOT_BUSY)?;
+        let Some(running) = running.as_mut() else {
+            // A script across shards has changed nothing yet, even if it has called a write command.
+            return self.pool.kill(function).then_some(()).ok_or(NOT_BUSY);
+        };
         if running.wrote {
             return Err(UNKILLABLE);
         }

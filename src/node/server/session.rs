@@ -18,8 +18,10 @@ use super::dispatch::Blocked;
 use super::dispatch::search::SearchProgress;
 use super::durability::Choice;
 use super::pubsub::{Kind, PubSub};
+use super::scripts::seeds::Seed;
 use super::shards::coordinator::undeclared::Loan;
 use super::shards::coordinator::watch::Watchers;
+use super::shards::participant::wire::ScriptCall;
 
 /// Whether replies are sent to the client, as set by CLIENT REPLY.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -211,6 +213,8 @@ pub struct Execution {
     pub errors_counted: u64,
     /// Set while the command runs with the values of other shards.
     pub(crate) loan: Option<Box<Loan>>,
+    /// What a coordinator wants of the script that the command calls.
+    pub(crate) script_order: Option<ScriptCall>,
     /// This routed session ends at a request that needs several shards.
     pub(crate) needs_coordinator: bool,
     /// What has aborted this routed session's transaction. Its client sees only the reply to EXEC.
@@ -237,6 +241,9 @@ pub struct Attempts {
     pub(crate) has_fetched_scripts: bool,
     /// A script of the request has reached a key of another shard, and was undone.
     pub(crate) has_strayed: bool,
+    /// With shards, the request's random seed, and the number of scripts that this attempt has run.
+    pub(crate) seed: Option<Seed>,
+    pub(crate) scripts: u64,
     /// Another shard has been asked for the target of CLIENT TRACKING REDIRECT.
     pub(crate) has_looked_up_target: bool,
     /// The request has waited for the disk or for other shards. Redis would have answered at once,

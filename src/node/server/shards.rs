@@ -3,6 +3,7 @@
 //! - `dispatch::slots` decides whether a request belongs here. `router` sends those of plain
 //!   clients to other shards.
 //! - `coordinator` runs the requests that need several shards at once.
+//! - `listing` lets transactions and scripts use KEYS and its relatives.
 //! - `maps` spreads the slot map, and `moves` changes it.
 //! - `rules` keeps users and settings equal on all shards, and `messages` relays PUBLISH.
 //! - `feed` spreads the numbers of subscribers, and redirected cache invalidations.
@@ -27,6 +28,7 @@ pub(crate) mod feed;
 pub(crate) mod gather;
 pub mod guests;
 mod link;
+pub(crate) mod listing;
 mod liveness;
 mod maps;
 mod messages;
@@ -253,6 +255,10 @@ impl Shards {
     #[inline]
     pub(crate) fn serves_by(&self, core: &EngineState, own: &Ownership) -> bool {
         self.is_confirmed(own) || own.number == self.number && region::is_standby(core)
+    }
+
+    pub(crate) fn is_simulated(&self) -> bool {
+        self.connector.is_simulated()
     }
 
     /// Makes the tasks look at this shard's [`Ownership`], and at its role in a pair of regions.

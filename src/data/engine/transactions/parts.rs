@@ -3,8 +3,8 @@
 //! A prepared part that only reads needs its locks to survive a failover too. Its intent has no
 //! mutations, and stays for a while, so further parts with the same keys need no log entry.
 //!
-//! Invariants: a part's keys are locked exactly while it is in [`Parts`]. A part that was taken out
-//! is put back or ended before the engine's lock is released.
+//! Invariants: a part's keys are locked while it is in [`Parts`]. A part that was taken out is put
+//! back or ended before the engine's lock is released.
 
 mod step;
 
@@ -14,7 +14,7 @@ use bytes::Bytes;
 
 use pontoon_common::fault_injection;
 use pontoon_keyspace::Keyspace;
-use pontoon_keyspace::locks::{KeySet, Locks, Mode};
+use pontoon_keyspace::locks::{KeySet, Locks, Mode, is_prefix_lock};
 use pontoon_keyspace::mutation::codec::Reader;
 use pontoon_keyspace::region::Pairing;
 use pontoon_keyspace::shard::Ownership;
@@ -48,11 +48,17 @@ pub struct Part {
     pub ticket: Ticket,
     client: u64,
     locks: KeySet,
+    /// The `locks` are entered in the keyspace. They stay there during most steps, because a script
+    /// can take thousands of steps with thousands of locks.
+    is_locked: bool,
     changes: Changes,
+    summary: step::Summary,
     /// The changes as commands for Redis replicas, if they are known.
     commands: Option<Vec<Op>>,
     /// The internal time that all steps see, so that no key expires between them.
     now_ms: u64,
+    /// The transaction's time, in cluster time, or 0 until its coordinator has chosen one.
+    agreed_ms: u64,
     /// The time of the last step, in microseconds of the boot clock.
     active_us: u64,
     /// Set once the part is prepared.
@@ -81,7 +87,7 @@ pub(super) struct Parts {
 }
 
 fn owns(keyspace: &Keyspace, key: &[u8]) -> bool {
-    Ownership::of(&keyspace.system).is_none_or(|own| own.owns(slot::of(key)))
+    is_prefix_lock(key) || Ownership::of(&keyspace.system).is_none_or(|own| own.owns(slot::of(key)))
 }
 
 fn next_ticket(state: &mut EngineState) -> Ticket {
@@ -105,9 +111,12 @@ impl Part {
             ticket: next_ticket(state),
             client,
             locks: KeySet::default(),
+            is_locked: false,
             changes: Changes::default(),
+            summary: step::Summary::default(),
             commands: Some(Vec::new()),
             now_ms: state.now_ms(),
+            agreed_ms: 0,
             active_us: 0,
             decider: None,
             read_intent: None,
@@ -119,21 +128,36 @@ impl Part {
     pub fn resume(state: &mut EngineState, ticket: Ticket) -> Option<Part> {
         match state.transactions.parts.by_ticket.get(&ticket)?.decider {
             Some(_) => None,
-            None => Part::take(state, ticket),
+            None => Part::remove(state, ticket),
         }
     }
 
-    fn take(state: &mut EngineState, ticket: Ticket) -> Option<Part> {
+    fn remove(state: &mut EngineState, ticket: Ticket) -> Option<Part> {
         let part = state.transactions.parts.by_ticket.remove(&ticket)?;
         state.transactions.bytes -= part.bytes();
-        Locks::of_mut(&mut state.ks).unlock(&part.locks);
         Some(part)
+    }
+
+    fn take(state: &mut EngineState, ticket: Ticket) -> Option<Part> {
+        let mut part = Part::remove(state, ticket)?;
+        part.unlock(state);
+        Some(part)
+    }
+
+    /// Removes the part's locks from the keyspace until [`Part::hold`], so that any lock that it
+    /// meets there is another part's.
+    pub fn unlock(&mut self, state: &mut EngineState) {
+        if std::mem::take(&mut self.is_locked) {
+            Locks::of_mut(&mut state.ks).unlock(&self.locks);
+        }
     }
 
     /// Locks the part's keys until its next step.
     pub fn hold(mut self, state: &mut EngineState) {
         self.active_us = state.boottime_us();
-        Locks::of_mut(&mut state.ks).lock(&self.locks);
+        if !std::mem::replace(&mut self.is_locked, true) {
+            Locks::of_mut(&mut state.ks).lock(&self.locks);
+        }
         state.transactions.bytes += self.bytes();
         state.transactions.parts.by_ticket.insert(self.ticket, self);
     }
@@ -143,9 +167,7 @@ impl Part {
     }
 
     fn bytes(&self) -> usize {
-        let args = self.commands.iter().flatten().flat_map(|op| &op.args);
-        let commands: usize = args.map(|arg| size_of_val(arg) + arg.len()).sum();
-        size_of::<Part>() + self.locks.bytes() + self.changes.bytes() + commands
+        size_of::<Part>() + self.locks.bytes() + self.summary.bytes()
     }
 
     /// Stores the part's intent, and returns the batch that has it, or 0 if that is committed.
@@ -153,11 +175,13 @@ impl Part {
     /// # Errors
     /// Fails if the pending batch is full. The part has then ended.
     pub fn prepare(mut self, state: &mut EngineState, decider: u16) -> Result<u64, CommandError> {
+        self.unlock(state);
+
         // Only the keys that the part has really changed stay exclusive.
         let reserved = std::mem::take(&mut self.locks);
         self.locks
             .extend(reserved.iter().map(|(key, _)| (key, Mode::Shared)));
-        self.locks.extend(step::changed_keys(&self.changes));
+        self.locks.extend(self.summary.changed_keys.iter());
         let is_downgraded = !self.missing(&reserved).is_empty();
 
         let stored = self.store_intent(state, decider);
@@ -223,6 +247,7 @@ impl Part {
         state: &mut EngineState,
         prepared: &[Receipt],
     ) -> Result<u64, CommandError> {
+        self.unlock(state);
         if let Err(error) = decisions::record(state, prepared) {
             self.end(state);
             return Err(error);
@@ -267,7 +292,9 @@ impl Part {
     }
 
     /// Lets others use the part's keys. Returns the batch that the pending events wait for, or 0.
-    pub fn end(self, state: &mut EngineState) -> u64 {
+    pub fn end(mut self, state: &mut EngineState) -> u64 {
+        self.unlock(state);
+
         let now_us = state.boottime_us();
         let read_intents = &mut state.transactions.parts.read_intents;
         if let Some(shared) = self
@@ -501,12 +528,15 @@ pub(super) fn recover(state: &mut EngineState) {
             ticket,
             client: 0,
             locks,
+            is_locked: false,
             changes: Changes {
                 mutations: intent.mutations.to_vec(),
                 events: Vec::new(),
             },
+            summary: step::Summary::of_intent(intent.mutations),
             commands: None,
             now_ms: 0,
+            agreed_ms: 0,
             active_us: 0,
             decider: Some(intent.decider),
             read_intent: None,

@@ -169,7 +169,8 @@ fn enter(
     timeout: Duration,
 ) -> u64 {
     let now_us = state.boottime_us();
-    let is_observer = claim.purpose == Purpose::Scan || !state.is_primary();
+    let lists_keys = claim.keys.iter().any(|(key, _)| locks::is_prefix_lock(key));
+    let is_observer = claim.purpose == Purpose::Scan || lists_keys || !state.is_primary();
     let horizon = Locks::of(&state.ks).intents().last().copied();
 
     let queue = &mut state.transactions.queue;
@@ -277,6 +278,10 @@ pub(super) fn after_unlock(state: &mut EngineState, keys: &KeySet) {
         woken.extend(queue.line(line).filter(may_overtake));
     }
     wake(state, woken);
+
+    if keys.has_prefix_lock() {
+        wake_all(state);
+    }
 }
 
 /// Like [`after_unlock`], if any key may have become free.
@@ -339,6 +344,10 @@ pub fn lift_barrier(state: &mut EngineState) {
 
 /// Whether somebody waits for one of `keys`, or for all keys.
 pub(super) fn is_wanted(state: &EngineState, keys: &KeySet) -> bool {
+    if keys.has_prefix_lock() {
+        return state.transactions.queue.count() > 0;
+    }
+
     let lines = keys.iter().map(|(key, _)| state.ks.seed.hash(key));
     lines
         .chain([BARRIERS])

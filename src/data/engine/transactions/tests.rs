@@ -70,7 +70,7 @@ fn step(state: &mut EngineState, part: &mut Part, command: &str) -> String {
     keys.insert(b"k", Mode::Shared);
 
     let mut reply = String::new();
-    let draft = part.run(state, keys, |state| {
+    let draft = part.run(state, keys, true, |state| {
         run(state, command).map(|text| reply = text)
     });
     part.accept(state, draft.expect("runs")).expect("accepted");

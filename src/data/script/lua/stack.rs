@@ -26,6 +26,11 @@ const GROWTH_MAX: usize = 8;
 /// An upper bound of the bytes that a new table takes per slot.
 const TABLE_SLOT_BYTES: usize = 80;
 
+unsafe extern "C" {
+    /// See `results.c`.
+    fn pontoon_wanted_results(state: *mut lua_State) -> c_int;
+}
+
 /// The Lua stack of one call into Rust: the call's arguments, and the values pushed above them.
 pub(crate) struct Lua {
     state: *mut lua_State,
@@ -111,6 +116,13 @@ impl Lua {
         let result = f(unsafe { host.as_mut() });
         self.shared().host.set(Some(host));
         Some(result)
+    }
+
+    /// Whether the script has called the running function as a statement, which has no use for
+    /// its result.
+    pub(crate) fn is_result_unused(&self) -> bool {
+        // SAFETY: the function only reads the current call's record, which every thread has.
+        unsafe { pontoon_wanted_results(self.state) == 0 }
     }
 
     /// The number of arguments.

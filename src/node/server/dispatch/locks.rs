@@ -19,6 +19,7 @@ use pontoon_keyspace::locks::{self, Locks, Mode};
 
 use super::{Action, Delay, DispatchResult, Request, Stop};
 use crate::Session;
+use crate::shards::listing;
 
 /// How long a request waits for locks.
 const WAIT_MAX: Duration = Duration::from_secs(10);
@@ -115,7 +116,7 @@ pub(super) fn with_preview(
 }
 
 /// Whether a command reads no key that its arguments do not name.
-pub(super) fn declares_all_keys(spec: &Spec) -> bool {
+pub(crate) fn declares_all_keys(spec: &Spec) -> bool {
     spec.control != Control::Exec
         && !spec.has(Flags::NO_MANDATORY_KEYS)
         && !matches!(spec.routing, Routing::Patterns(_))
@@ -125,7 +126,7 @@ pub(super) fn declares_all_keys(spec: &Spec) -> bool {
 fn purpose_of(spec: &Spec) -> Purpose {
     if spec.has_property(Properties::FLUSHES) {
         Purpose::Flush
-    } else if spec.spans_all_shards() && spec.has(Flags::READONLY) {
+    } else if listing::lists_keys(spec) {
         Purpose::Scan
     } else {
         Purpose::Use
@@ -197,6 +198,10 @@ pub(super) fn note_command(core: &mut EngineState, spec: &Spec, args: Args<'_>) 
     let now_ms = core.now_ms();
     for (key, mode) in queue::keys_of(spec, args) {
         locks::note_access(&mut core.ks, key, mode, now_ms);
+    }
+    if listing::lists_keys(spec) {
+        let name = locks::prefix_lock(listing::prefix(spec, args));
+        locks::note_access(&mut core.ks, &name, Mode::Shared, now_ms);
     }
     !Locks::of(&core.ks).has_conflict()
 }

@@ -16,9 +16,9 @@ use pontoon_engine::shard::MOVING;
 use pontoon_engine::transactions::parts::{self, Part};
 use pontoon_engine::transactions::queue::Purpose;
 use pontoon_engine::transactions::{self, LOCKED, LOST, Receipt};
-use pontoon_engine::{EngineState, Role};
+use pontoon_engine::{EngineState, Role, clock};
 use pontoon_keyspace::SystemTables;
-use pontoon_keyspace::locks::KeySet;
+use pontoon_keyspace::locks::{KeySet, Mode};
 use pontoon_keyspace::mutation::version;
 use pontoon_keyspace::shard::{Ownership, Phase};
 use pontoon_keyspace::transactions::{Stamp, Ticket};
@@ -26,16 +26,21 @@ use pontoon_resp::{ReplyBuffer, slot};
 
 use super::{
     Abort, Blocked, Delay, DispatchResult, Exec, REPLIED, Request, Stop, check_disk_space,
-    lent_memory, locks, postpone, refuse, refuse_with,
+    lent_memory, paused_until, postpone, refuse, refuse_with,
 };
 use crate::commands::transaction;
-use crate::shards::participant::wire::{self, Op, OpKind, Step, Then};
+use crate::shards::listing;
+use crate::shards::participant::wire::{self, Clock, Reading, Step, Then};
 use crate::shards::participant::{self, Output};
 use crate::{Server, Session};
 
 /// How long a step waits for a move of slots or an export, and how often it is tried meanwhile.
 const WAIT_MAX: Duration = Duration::from_secs(6);
 const RETRY_INTERVAL: Duration = Duration::from_millis(2);
+
+// Like LOCKED and LOST, these become replies that only the coordinator sees.
+const PAUSED: CommandError = CommandError::new("PAUSED");
+const STALE: CommandError = CommandError::new("STALE");
 
 /// Answers a request for which [`participant::is_request`] holds.
 pub(super) fn serve(
@@ -69,6 +74,10 @@ pub(super) fn serve(
         out.raw(wire::LOCKED);
     } else if error == LOST {
         out.raw(wire::LOST);
+    } else if error == PAUSED {
+        out.raw(wire::PAUSED);
+    } else if error == STALE {
+        out.raw(wire::STALE);
     } else {
         return refuse(server, session, None, out, &error);
     }
@@ -88,6 +97,10 @@ impl Request<'_> {
         let request = wire::Request::decode(self.args).ok_or(CommandError::SYNTAX)?;
         match (request, self.session.part) {
             (wire::Request::Step(step), _) => return self.serve_step(&step, out),
+            (wire::Request::AwaitUnpause, _) => {
+                participant::abandon(self.server, self.core, self.session);
+                postpone(Delay::ClientPause, paused_until(self.core, Flags::WRITE))?;
+            }
             (wire::Request::Finish(decision), Some(ticket)) => {
                 parts::finish(self.core, ticket, decision.stamp)?
             }
@@ -150,6 +163,10 @@ impl Request<'_> {
         }
 
         let flags = step.flags(self.server, self.core);
+        // The coordinator waits for the end of a pause without locks, so that reads go on.
+        if step.clock.is_some() && paused_until(self.core, flags).is_some() {
+            return Err(PAUSED.into());
+        }
         self.await_slots_of_step(step, keys)?;
         if flags.intersects(Flags::NO_MANDATORY_KEYS) {
             self.await_prerequisites(Ok(()))?;
@@ -210,19 +227,29 @@ impl Request<'_> {
             Then::Commit { .. } => Purpose::Decide,
             Then::Hold | Then::Prepare { .. } => Purpose::Lock,
         };
-        self.await_keys(&part.missing(&keys), purpose, limit)?;
+        // The queue remembers the keys of earlier attempts, which may conflict with the part's own.
+        if self.session.attempts.lock_wait_start.is_some() {
+            part.unlock(self.core);
+        }
+        let new_keys = part.claim(self.core, &keys);
+        self.await_keys(&new_keys, purpose, limit)?;
 
         *wait = part.look_up(self.core, &keys);
         if step.checks_watch && transaction::has_watch_failed(self.core, &self.session.watch) {
             return Ok(None);
         }
 
+        let reading = match step.clock {
+            Some(clock) => Some(self.apply_clock(clock, part, &new_keys)?),
+            None => None,
+        };
+
         let mut output = Output::default();
         let mut abort = None;
         self.session.execution.is_nested = true;
         let intents = intents_to_preview(self.core, step, &keys);
         let draft = visibility::preview(self.core, &intents, |core| {
-            part.run(core, keys, |core| {
+            part.run(core, keys, step.declares_all_keys(), |core| {
                 let mut exec = Exec::new(self.server, core, self.session);
                 let result = step.run(&mut exec, self.proto, &mut output);
                 *wait = exec.wait.max(*wait);
@@ -247,14 +274,46 @@ impl Request<'_> {
             Some(Abort::OutOfMemory) => return Err(CommandError::NO_MEMORY.into()),
             Some(_) => return Err(LOST.into()),
         };
-        self.await_keys(&part.missing(&draft.keys), purpose, limit)?;
+        let is_too_old = self.core.ks.system.cluster_version() < version::REMOTE_CALLS;
+        if is_too_old && draft.keys.has_prefix_lock() {
+            return Err(listing::TOO_OLD.into());
+        }
+        let found_keys = part.claim(self.core, &draft.keys);
+        self.await_keys(&found_keys, purpose, limit)?;
 
         if output.has_custom_changes {
             draft.commands = None;
         }
         part.accept(self.core, draft)?;
         super::replies::count_errors(self.server, self.session, output.errors);
+        if let Some(reading) = reading {
+            output.replies.bulk(&reading.encode());
+        }
         Ok(Some(output))
+    }
+
+    /// Gives `part` its transaction's time, unless it is too late to add `new_keys` at that time.
+    fn apply_clock(
+        &mut self,
+        clock: Clock,
+        part: &mut Part,
+        new_keys: &[(&[u8], Mode)],
+    ) -> Result<Reading, CommandError> {
+        let is_needed = !new_keys.is_empty() || clock.time_ms == 0;
+        let locked_ms = if is_needed {
+            clock::cluster_ms(self.core)
+        } else {
+            0
+        };
+        if locked_ms > clock.time_ms && locked_ms >= clock.valid_until_ms {
+            return Err(STALE);
+        }
+
+        part.set_time(self.core, clock.time_ms);
+        Ok(Reading {
+            locked_ms,
+            next_expiry_ms: part.next_expiry_ms(self.core, new_keys),
+        })
     }
 
     /// Holds, prepares or commits a part, and replies.
@@ -268,7 +327,7 @@ impl Request<'_> {
     ) -> Result<DispatchResult, Stop> {
         let shard = Ownership::of(&self.core.ks.system).map_or(0, |own| own.number);
         let mut reply = ReplyBuffer::new(self.proto);
-        reply.array(step.ops.len() + 2);
+        reply.array(step.ops.len() + usize::from(step.clock.is_some()) + 2);
         reply.bulk(&wire::receipt_head(shard, part.has_changes(), part.ticket));
         reply.adopt(output.replies.take());
 
@@ -313,12 +372,9 @@ fn intents_to_preview(core: &EngineState, step: &Step<'_>, keys: &KeySet) -> BTr
         return BTreeSet::new();
     }
 
-    let declares_all_keys = |op: &Op<'_>| {
-        let command = op.command().filter(|_| op.kind == OpKind::Command);
-        command.is_some_and(|(spec, _)| locks::declares_all_keys(spec))
-    };
-    let is_complete = step.ops.iter().all(declares_all_keys);
-    let keys = is_complete.then(|| Vec::from_iter(keys.iter()));
+    let keys = step
+        .declares_all_keys()
+        .then(|| Vec::from_iter(keys.iter()));
     visibility::intents_to_preview(core, keys.as_deref())
 }
 

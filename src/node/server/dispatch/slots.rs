@@ -28,7 +28,7 @@ use super::{Delay, DispatchResult, Request, Stop, postpone};
 use crate::shards::coordinator::{self, undeclared};
 use crate::shards::router::split::Split;
 use crate::shards::scripts::each_command;
-use crate::shards::{self, Shards, guests, survey};
+use crate::shards::{self, Shards, guests, listing, survey};
 use crate::{Server, Session};
 
 /// How long a request waits for its slot, and how often it is tried meanwhile.
@@ -141,7 +141,9 @@ pub(crate) fn reach_of_plain(
         (Control::Exec, Some(_)) => reach_of_exec(session, spec, args),
         // WAIT reads no data, so it needs no lock on the shards.
         (_, Some(_))
-            if spec.spans_all_shards() && !spec.has_property(Properties::AWAITS_STANDBYS) =>
+            if spec.spans_all_shards()
+                && !spec.has_property(Properties::AWAITS_STANDBYS)
+                && !listing::lists_keys(spec) =>
         {
             Err(ALL_SHARDS)
         }

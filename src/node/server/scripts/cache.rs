@@ -81,6 +81,7 @@ impl Scripts {
 
     /// Frees the compiled scripts, if they are large enough to be worth a garbage collection.
     pub(crate) fn shrink(&self) {
+        self.pool.shrink();
         if let Some(cached_vm) = &mut *self.machine.lock()
             && cached_vm.script_bytes > 2 * STEP
         {
@@ -97,7 +98,7 @@ impl Scripts {
 }
 
 impl CachedVm {
-    fn new(kill: Arc<AtomicBool>) -> Result<CachedVm, CommandError> {
+    pub(super) fn new(kill: Arc<AtomicBool>) -> Result<CachedVm, CommandError> {
         Ok(CachedVm {
             vm: Vm::start(kill).map_err(|e| CommandError::text(e.to_string()))?,
             scripts: HashMap::new(),
@@ -183,6 +184,12 @@ impl CachedVm {
     pub fn function(&self, name: &[u8]) -> Option<&Registered> {
         let (library, at) = self.functions.get(&name.to_ascii_lowercase())?;
         self.libraries.get(library)?.functions.get(*at)
+    }
+
+    /// Returns the code of the library that has a function.
+    pub(super) fn code_of(&self, function: &[u8]) -> Option<Bytes> {
+        let (library, _) = self.functions.get(&function.to_ascii_lowercase())?;
+        Some(self.libraries.get(library)?.code.clone())
     }
 
     /// Compiles and runs a library's code, without making its functions callable yet. `check`

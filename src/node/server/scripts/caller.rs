@@ -1,26 +1,23 @@
-//! One run of a script or function, and the commands that it calls.
+//! One run of a script or function under the engine's lock. `host` runs the commands that it calls.
 
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Instant;
 
-use pontoon_common::memory::{Freeing, STEP, pressure};
-use pontoon_engine::budget::{frees_memory, transactions};
-use pontoon_engine::command::acl::{Denied, denial_message};
-use pontoon_engine::command::args::is;
+use pontoon_common::memory::pressure;
 use pontoon_engine::command::batch::Savepoint;
-use pontoon_engine::command::table::{self, Flags, Spec};
 use pontoon_engine::command::{Args, CommandError};
 use pontoon_engine::ext::{EngineExt, EngineStateExt};
-use pontoon_keyspace::shard::Ownership;
-use pontoon_resp::slot;
-use pontoon_resp::{Proto, ReplyBuffer};
-use pontoon_script::{Ended, Host, Run, Script, ScriptFlags};
+use pontoon_resp::ReplyBuffer;
+use pontoon_script::ext::VmExt;
+use pontoon_script::{Ended, Run, Script, ScriptFlags};
 
-use crate::dispatch::{self, Abort, Exec, slots, wall_us};
-use crate::limits::{SCRIPT_CALL_REPLY_MAX, SCRIPT_INLINE_MAX};
-use crate::shards::coordinator::undeclared;
-use crate::shards::{self, survey};
-use crate::{authorize, replicaof};
+use super::host::Caller;
+use super::program::Program;
+use super::seeds::{self, Seed};
+use crate::dispatch::{Abort, Exec, slots, wall_us};
+use crate::limits::SCRIPT_INLINE_MAX;
+use crate::replicaof;
+use crate::shards::participant::wire::Purpose;
 
 const OOM_FLAG: CommandError = CommandError::new(
     "OOM allow-oom flag is not set on the script, can not run it when used memory > 'maxmemory'",
@@ -29,16 +26,11 @@ const NO_CLUSTER: CommandError =
     CommandError::new("ERR Can not run script on cluster, 'no-cluster' flag is set.");
 const WRITES_IN_RO: CommandError =
     CommandError::new("ERR Can not execute a script with write flag using *_ro command.");
-const TOO_LONG: CommandError =
+pub(crate) const TOO_LONG: CommandError =
     CommandError::new("ERR the script ran too long and was stopped; nothing was changed");
 const NOT_PRIMARY: CommandError = CommandError::new(
     "ERR the script was stopped because this node is no longer the primary; nothing was changed",
 );
-const KILLED: CommandError = CommandError::new("ERR Script killed by user with SCRIPT KILL...");
-
-/// Replies of up to this many bytes are copied to the script, and the reply buffer is reused. For a
-/// larger reply, the buffer is moved to the script to avoid the copy.
-const SMALL_REPLY_LEN: usize = 1024;
 
 /// A script or function call that is ready to run.
 pub struct Plan<'a> {
@@ -95,6 +87,11 @@ pub fn run(
     out: &mut ReplyBuffer,
 ) -> Result<(), CommandError> {
     check_flags(exec, plan)?;
+    let order = exec.session.execution.script_order;
+    if order.is_some_and(|call| call.purpose == Purpose::Export) {
+        out.raw(&Program::of(exec, plan)?.encode());
+        return Ok(());
+    }
 
     // If the script was slow last time, send it straight to the worker thread. Starting it on this
     // thread would probably waste `SCRIPT_INLINE_MAX`.
@@ -119,8 +116,11 @@ pub fn run(
         .execution
         .script_deadline
         .unwrap_or(started + SCRIPT_INLINE_MAX);
+    let seed = order
+        .map(|call| call.seed)
+        .or_else(|| seeds::of_next_script(exec));
     let (ended, is_overgrown) = with_script_session(exec, |exec| {
-        run_in_vm(Caller::new(exec, plan, savepoint), plan, until, out)
+        run_in_vm(exec, plan, (savepoint, seed), until, out)
     });
 
     if on_worker {
@@ -163,7 +163,10 @@ fn check_flags(exec: &Exec<'_>, plan: &Plan<'_>) -> Result<(), CommandError> {
 
 /// Calls `run` with the session marked as running a script, and then restores the fields that the
 /// script's commands change.
-fn with_script_session<T>(exec: &mut Exec<'_>, run: impl FnOnce(&mut Exec<'_>) -> T) -> T {
+pub(super) fn with_script_session<T>(
+    exec: &mut Exec<'_>,
+    run: impl FnOnce(&mut Exec<'_>) -> T,
+) -> T {
     let db = exec.session.db;
     let last_command = exec.session.last_command;
     let was_nested = exec.session.execution.is_nested;
@@ -184,13 +187,19 @@ fn with_script_session<T>(exec: &mut Exec<'_>, run: impl FnOnce(&mut Exec<'_>) -
 /// Runs the script until at most `until`. Returns how it ended, or `None` if there is no VM, and
 /// whether the VM has grown so large that it should be dropped.
 fn run_in_vm(
-    mut host: Caller<'_, '_>,
+    exec: &mut Exec<'_>,
     plan: &Plan<'_>,
+    (savepoint, seed): (Savepoint, Option<Seed>),
     until: Instant,
     out: &mut ReplyBuffer,
 ) -> (Option<Ended>, bool) {
-    let scripts = &host.exec.server.scripts;
+    let scripts = &exec.server.scripts;
     let vm_slot = scripts.machine.lock();
+    if let Some((cached, seed)) = vm_slot.as_ref().zip(seed) {
+        cached.vm.seed_random(seed.0);
+    }
+
+    let mut host = Caller::new(exec, plan, savepoint, seed);
     let (keys, args) = plan.command[3..].split_at(plan.keys);
     let run = Run {
         name: plan.name,
@@ -258,291 +267,4 @@ fn finish(
         }
     }
     Ok(())
-}
-
-/// Runs the commands that a script calls, with its client's permissions.
-struct Caller<'a, 'b> {
-    exec: &'a mut Exec<'b>,
-    read_only: bool,
-    /// Memory was full when the script started, and it lacks the flag allow-oom.
-    full: bool,
-    /// The state of the pending batch when the script started.
-    savepoint: Savepoint,
-    /// The script has written. Memory, disk and replica checks no longer apply, so that it can
-    /// finish.
-    wrote: bool,
-    /// The total reply bytes of the script's commands that free memory, such as LPOP.
-    popped_bytes: usize,
-    /// An exemption from the memory budget, which lets the script return the elements that it has
-    /// popped. It is never held while one of the script's commands runs.
-    exempt: Option<Freeing>,
-    /// `Some` if all keys that the script accesses must be in one hash slot. The inner value is
-    /// that slot, once it is known.
-    slot: Option<Option<u16>>,
-    /// The last command's reply buffer, kept for reuse.
-    out: Option<ReplyBuffer>,
-}
-
-impl<'a, 'b> Caller<'a, 'b> {
-    fn new(exec: &'a mut Exec<'b>, plan: &Plan<'_>, savepoint: Savepoint) -> Self {
-        let cross_slot = plan.marks.is_none_or(ScriptFlags::cross_slot);
-        let is_confined = slots::is_confined(exec.server, exec.core, exec.session);
-        let declared = plan
-            .command
-            .get(3)
-            .filter(|_| plan.keys > 0)
-            .map(|key| slot::of(key));
-        Caller {
-            read_only: plan.read_only || plan.marks.is_some_and(ScriptFlags::no_writes),
-            full: exec.session.execution.is_memory_full
-                && !plan.marks.is_some_and(ScriptFlags::allow_oom),
-            savepoint,
-            wrote: false,
-            popped_bytes: 0,
-            exempt: None,
-            out: None,
-            slot: (is_confined && !cross_slot).then_some(declared),
-            exec,
-        }
-    }
-
-    /// Whether the script will be rolled back, and run again later.
-    fn must_restart(&self) -> bool {
-        matches!(
-            self.exec.abort,
-            Some(Abort::IndexNotReady | Abort::Locked | Abort::Strayed)
-        )
-    }
-
-    /// Checks a command against the restricted list and the user's ACL rules, and logs a denial.
-    fn check_permission(&mut self, spec: &'static Spec, args: Args<'_>) -> Result<(), Denied> {
-        let Exec {
-            server,
-            core,
-            session,
-            ..
-        } = &mut *self.exec;
-        if dispatch::is_restricted(server, spec) {
-            authorize::log_denied_command(server, core, session, spec, args, Denied::COMMAND);
-            return Err(Denied::COMMAND);
-        }
-        authorize::check(server, core, session, spec, args)
-    }
-
-    /// Checks that the script may run a command.
-    fn check_command(&mut self, spec: &'static Spec, args: Args<'_>) -> Result<(), CommandError> {
-        // The script will be undone, even if it has caught the error.
-        if self.exec.abort == Some(Abort::OutOfMemory) {
-            return Err(CommandError::NO_MEMORY);
-        }
-
-        let server = self.exec.server;
-        let debug = || {
-            let harmless = args
-                .get(1)
-                .is_some_and(|a| is(a, "protocol") || is(a, "sleep"));
-            spec.full_name == "debug" && harmless && server.live.debug_in_scripts.load(Relaxed)
-        };
-        // Allow WAITAOF: the command table marks it NOSCRIPT as Redis 7.2 does, but newer servers
-        // let scripts call it.
-        if spec.has(Flags::NOSCRIPT) && spec.full_name != "waitaof" && !debug() {
-            return Err(CommandError::new(
-                "ERR This Redis command is not allowed from script",
-            ));
-        }
-
-        let stale = !spec.has(Flags::STALE) && replicaof::stale(server, self.exec.core);
-        if stale && !self.exec.session.replication.is_source {
-            return Err(CommandError::new(
-                "ERR Can not execute the command on a stale replica",
-            ));
-        }
-
-        if let Err(denied) = self.check_permission(spec, args) {
-            let user = self.exec.session.login.identity.user();
-            return Err(CommandError::text(format!(
-                "ERR ACL failure in script: {}",
-                denial_message(denied, user, spec)
-            )));
-        }
-        if self.read_only && spec.has(Flags::WRITE.union(Flags::MAY_REPLICATE)) {
-            return Err(CommandError::new(
-                "ERR Write commands are not allowed from read-only scripts.",
-            ));
-        }
-
-        if !self.wrote {
-            let follows = pontoon_engine::region::follows(self.exec.core)
-                && !self.exec.session.replication.is_source;
-            if follows && spec.has(Flags::WRITE) {
-                return Err(CommandError::READONLY);
-            }
-            if let Some(error) = dispatch::check_disk_space(server.disk.for_commands(), spec.flags)
-            {
-                return Err(error);
-            }
-            if let Some(error) = dispatch::check_min_replicas(server, self.exec.core, spec.flags) {
-                return Err(error);
-            }
-            if self.full && spec.has(Flags::DENYOOM) {
-                return Err(CommandError::OOM);
-            }
-        }
-
-        if spec.has(Flags::WRITE) && !self.wrote {
-            if !server.scripts.begin_writing() {
-                return Err(KILLED);
-            }
-            self.wrote = true;
-        }
-        if self.exec.session.replication.is_source {
-            return Ok(());
-        }
-
-        // A plain client would take one shard's result for that of the service. WAIT has the same
-        // result everywhere, because it counts no standby in a script.
-        if spec.spans_all_shards()
-            && !spec.has_property(table::Properties::AWAITS_STANDBYS)
-            && !shards::speaks_cluster(server, self.exec.session)
-        {
-            if shards::has_slots(server, self.exec.core) {
-                return Err(slots::ALL_SHARDS);
-            }
-            if let Some(survey) = survey::running(server) {
-                survey.count_refusal(spec.full_name, slots::ALL_SHARDS.as_str());
-            }
-        }
-        if slots::is_confined(server, self.exec.core, self.exec.session) {
-            return self.check_slot(spec, args);
-        }
-        self.note_foreign_keys(spec, args)
-    }
-
-    /// Makes the script run again if a command needs values that this shard does not have.
-    fn note_foreign_keys(&mut self, spec: &Spec, args: Args<'_>) -> Result<(), CommandError> {
-        let exec = &mut *self.exec;
-        if let Some(loan) = &mut exec.session.execution.loan {
-            return loan.note_call(exec.core, spec, args);
-        }
-        let Some(own) = Ownership::of(&exec.core.ks.system) else {
-            return Ok(());
-        };
-
-        let keys = table::keys(spec, args);
-        let is_local = keys.iter().all(|key| own.owns(slot::of(args[key.at])));
-        if exec.abort.is_none() && (!is_local || undeclared::has_wide_patterns(spec, args)) {
-            exec.abort = Some(Abort::Strayed);
-            exec.session.attempts.has_strayed = true;
-        }
-        Ok(())
-    }
-
-    /// Rejects a command whose keys are in several hash slots or on another shard. If the script is
-    /// limited to one slot, also rejects keys in any other slot.
-    fn check_slot(&mut self, spec: &Spec, args: Args<'_>) -> Result<(), CommandError> {
-        let keys = table::routed_keys(spec, args);
-        let mut slots = keys.iter().map(|key| slot::of(args[key.at]));
-        let Some(first) = slots.next() else {
-            return Ok(());
-        };
-        let is_local = Ownership::of(&self.exec.core.ks.system).is_none_or(|own| own.owns(first));
-        if !is_local || slots.any(|slot| slot != first) {
-            return Err(CommandError::new(
-                "ERR Script attempted to access a non local key in a cluster node",
-            ));
-        }
-
-        if let Some(known) = &mut self.slot
-            && *known.get_or_insert(first) != first
-        {
-            return Err(CommandError::new(
-                "ERR Script attempted to access keys that do not hash to the same slot",
-            ));
-        }
-        Ok(())
-    }
-}
-
-impl Host for Caller<'_, '_> {
-    fn call(&mut self, args: &[&[u8]], resp3: bool, reply: &mut Vec<u8>) {
-        self.exempt = None;
-        let proto = if resp3 { Proto::Resp3 } else { Proto::Resp2 };
-        let mut out = self.out.take().unwrap_or_else(|| {
-            let out = ReplyBuffer::with_capacity(proto, SMALL_REPLY_LEN);
-            out.limited(SCRIPT_CALL_REPLY_MAX).budgeted()
-        });
-        out.set_proto(proto);
-
-        let should_count = self.exec.session.should_count();
-        let resolved = match table::resolve(args) {
-            Ok(spec) if spec.accepts(args.len()) => self.check_command(spec, args).map(|()| spec),
-            Ok(_) => Err(CommandError::new(
-                "ERR Wrong number of args calling Redis command from script",
-            )),
-            Err(_) => Err(CommandError::new(
-                "ERR Unknown Redis command called from script",
-            )),
-        };
-
-        match resolved {
-            Ok(spec) => {
-                if !self.must_restart() {
-                    let command_start = self.exec.core.savepoint();
-                    self.exec.execute_nested(spec, args, &mut out);
-                    transactions::free_temporaries(self.exec.core, &command_start, &self.savepoint);
-                }
-                if self.must_restart() {
-                    // This ends the script, unless it catches the error. It runs again later.
-                    out.error(dispatch::search::NOT_READY.as_str());
-                }
-                if frees_memory(spec) {
-                    self.popped_bytes += out.len();
-                }
-            }
-            Err(error) => {
-                let server = self.exec.server;
-                if should_count {
-                    server.stats.count_error(error.as_str().as_bytes());
-                    if let Ok(spec) = table::resolve(args) {
-                        server.counters.calls.count_rejected(spec);
-                    }
-                }
-                self.exec.session.attempts.commands.increment();
-                out.error(error.as_str());
-            }
-        }
-
-        if self.popped_bytes >= STEP {
-            self.exempt = Some(Freeing::begin());
-            self.exec.session.client.footprint.spare();
-        }
-
-        if out.error_count() > 0 && should_count && !self.must_restart() {
-            self.exec.server.counters.errors.fetch_add(1, Relaxed);
-        }
-        if out.len() > SMALL_REPLY_LEN || out.error_count() > 0 {
-            *reply = std::mem::take(out.buffer_mut()).into();
-        } else {
-            reply.extend_from_slice(out.as_slice());
-            out.clear();
-            self.out = Some(out);
-        }
-    }
-
-    fn may(&mut self, args: &[&[u8]]) -> Option<bool> {
-        let spec = table::resolve(args).ok()?;
-        let Exec {
-            server,
-            core,
-            session,
-            ..
-        } = &mut *self.exec;
-        core.refresh_users();
-        let allowed = session
-            .login
-            .identity
-            .authorize(&core.users, spec, args)
-            .is_ok();
-        Some(allowed && !dispatch::is_restricted(server, spec))
-    }
 }

@@ -2,14 +2,18 @@
 //!
 //! The node of the client's connection is the *coordinator*. It takes the `request`, gives each
 //! command a `placement`, and commits all as one `transaction`. A command that needs keys of
-//! several shards at once runs by `borrowing` their values, also those that are `undeclared`.
+//! several shards at once runs by `borrowing` their values. A `script` sends each of its commands
+//! to its keys, also to those that are `undeclared`.
 //!
 //! Invariants: the coordinator has no state that recovery needs. A request that is refused has
 //! changed nothing, and one whose outcome is unknown closes the connection.
 
 mod borrowing;
+mod history;
 mod placement;
 mod request;
+mod script;
+mod time;
 mod transaction;
 pub(crate) mod undeclared;
 pub(crate) mod watch;
@@ -18,6 +22,7 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
+use parking_lot::Mutex;
 use tokio::time::Instant;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
@@ -27,17 +32,21 @@ use pontoon_engine::command::{Args, CommandError};
 use pontoon_keyspace::locks::Mode;
 use pontoon_resp::ReplyBuffer;
 
-use self::borrowing::Found;
-use self::placement::Placement;
-use self::request::Request;
+use self::history::History;
+use self::placement::{Answer, Placement};
+use self::request::{Command, Request};
 use self::transaction::Transaction;
 use self::undeclared::Strays;
+use super::listing;
+use super::participant::wire;
 use super::router::{self, Caller, Failure, Procedure, RoutedSession};
 use crate::{Session, dispatch};
 
 /// How long a request is tried again after conflicts, and the longest pause between attempts.
 const RETRY_TIME_MAX: Duration = Duration::from_secs(10);
 const PAUSE_MS_MAX: u64 = 50;
+/// How long a coordinator sends only the steps of release 0.5.0 after it has met such a shard.
+const OUTDATED_INTERVAL: Duration = Duration::from_secs(5);
 
 const CONFLICT: CommandError = CommandError::new(
     "TRYAGAIN other transactions have kept the keys locked for 10 seconds; nothing was changed",
@@ -51,6 +60,16 @@ pub(crate) struct State {
     /// The requests of this node's clients that have run on several shards.
     pub crossing: AtomicU64,
     pub strays: Strays,
+    /// When a shard has last refused a timed step.
+    outdated_at: Mutex<Option<Instant>>,
+}
+
+impl State {
+    fn may_send_timed_steps(&self) -> bool {
+        self.outdated_at
+            .lock()
+            .is_none_or(|at| at.elapsed() > OUTDATED_INTERVAL)
+    }
 }
 
 /// Why an attempt has no reply. Unless its outcome is unknown, it has changed nothing.
@@ -59,6 +78,14 @@ enum Interruption {
     Conflict,
     /// A shard has another map or primary.
     Rerouted,
+    /// CLIENT PAUSE holds back a step on this shard.
+    Paused(u16),
+    /// See [`time`].
+    Stale,
+    /// A shard runs release 0.5.0.
+    Outdated,
+    /// The [`History`] has changed, so that the next attempt runs a script in another way.
+    Repeat,
     WatchFailed,
     Failed(CommandError),
     UnknownOutcome,
@@ -105,12 +132,11 @@ pub(super) async fn run_command(caller: &Caller, args: Vec<Bytes>) -> Option<Byt
 }
 
 async fn run(caller: &Caller, request: &Request) -> Option<BytesMut> {
-    let started = Instant::now();
-    let mut found = Found::new();
-    let mut conflicts = 0;
+    let mut started = Instant::now();
+    let mut history = History::default();
 
     let error = loop {
-        match attempt(caller, request, conflicts, &mut found).await {
+        match attempt(caller, request, &mut history).await {
             Ok(reply) => return Some(reply),
             Err(Interruption::UnknownOutcome) => return None,
             Err(Interruption::Failed(error)) => break error,
@@ -126,9 +152,18 @@ async fn run(caller: &Caller, request: &Request) -> Option<BytesMut> {
             }
             Err(Interruption::Conflict) if started.elapsed() > RETRY_TIME_MAX => break CONFLICT,
             Err(Interruption::Conflict) => {
-                conflicts += 1;
-                tokio::time::sleep(pause(caller.client.id, conflicts)).await;
+                history.conflicts += 1;
+                tokio::time::sleep(pause(caller.client.id, history.conflicts)).await;
             }
+            Err(Interruption::Paused(shard)) => {
+                await_unpause(caller.session(shard)).await;
+                started = Instant::now();
+            }
+            Err(Interruption::Stale) => history.stale_attempts += 1,
+            Err(Interruption::Outdated) => {
+                *caller.shards.coordinator.outdated_at.lock() = Some(Instant::now());
+            }
+            Err(Interruption::Repeat) => {}
         }
     };
 
@@ -141,6 +176,13 @@ async fn run(caller: &Caller, request: &Request) -> Option<BytesMut> {
     Some(Caller::error(&text))
 }
 
+/// If the session ends instead, the next attempt finds out why.
+async fn await_unpause(session: RoutedSession) {
+    if let Ok(words) = wire::Request::AwaitUnpause.encode() {
+        let _ = session.send(&words).await;
+    }
+}
+
 /// Differs among clients, so that those of a deadlock do not meet again.
 fn pause(client: u64, conflicts: u64) -> Duration {
     let scattered = xxh3_64_with_seed(&client.to_le_bytes(), conflicts);
@@ -150,8 +192,7 @@ fn pause(client: u64, conflicts: u64) -> Duration {
 async fn attempt(
     caller: &Caller,
     request: &Request,
-    conflicts: u64,
-    found: &mut Found,
+    history: &mut History,
 ) -> Result<BytesMut, Interruption> {
     let map = caller.map();
     if let Some(shard) = request.only_shard(&map) {
@@ -162,8 +203,8 @@ async fn attempt(
     }
     request.check_can_cross()?;
 
-    let mut transaction = Transaction::new(caller, &map, conflicts, request.caching);
-    let result = run_across(&mut transaction, request, found).await;
+    let mut transaction = Transaction::new(caller, &map, history, request.caching);
+    let result = run_across(&mut transaction, request).await;
     match result {
         Ok(_) if transaction.has_several_parts() => {
             caller.shards.coordinator.crossing.fetch_add(1, Relaxed);
@@ -201,8 +242,11 @@ async fn run_on(session: RoutedSession, request: &Request) -> Result<BytesMut, I
 async fn run_across(
     transaction: &mut Transaction<'_>,
     request: &Request,
-    found: &mut Found,
 ) -> Result<BytesMut, Interruption> {
+    let lists_keys = |command: &Command| listing::lists_keys(command.spec);
+    if !transaction.is_timed && request.commands.iter().any(lists_keys) {
+        return Err(listing::TOO_OLD.into());
+    }
     for (shard, session_id) in &request.watchers {
         transaction.check_watch(*shard, *session_id)?;
     }
@@ -212,21 +256,32 @@ async fn run_across(
     }
 
     let watches_own_keys = !request.watch.keys.is_empty();
-    if watches_own_keys || placements.iter().any(Placement::takes_steps) {
-        lock_all(transaction, request, found);
+    let locks_first = watches_own_keys
+        || transaction.history.stale_attempts > 0
+        || request.is_multi() && request.may_read_time();
+    if locks_first || placements.iter().any(Placement::takes_steps) {
+        lock_all(transaction, request);
+    }
+    if locks_first {
+        transaction.flush().await?;
+        transaction.time.fix();
     }
     if watches_own_keys {
-        transaction.flush().await?;
         watch::check_own(transaction.caller, &request.watch).await?;
     }
 
     let mut answers = Vec::new();
-    for (number, placement) in placements.into_iter().enumerate() {
-        answers.push(
-            placement
-                .run(transaction, &request.commands[number], found)
-                .await?,
-        );
+    let mut scripts = 0;
+    for (placement, command) in placements.into_iter().zip(&request.commands) {
+        if command.denial.is_some() || !undeclared::is_script(command.spec) {
+            answers.push(placement.run(transaction, command).await?);
+            continue;
+        }
+
+        let anchor = anchor_of(transaction, request);
+        let reply = script::run(transaction, command, anchor, scripts).await?;
+        answers.push(Answer::Known(reply));
+        scripts += 1;
     }
     transaction.commit(request.may_write()).await?;
 
@@ -240,16 +295,24 @@ async fn run_across(
     Ok(out.take())
 }
 
+/// The shard on which a request has first run, if it has. That shard keeps its seed.
+fn anchor_of(transaction: &Transaction<'_>, request: &Request) -> u16 {
+    let first_key = request.commands.iter().flat_map(Command::keys).next();
+    let owner = first_key.map(|(key, _)| transaction.owner(key));
+    let watcher = request.watchers.keys().next().copied();
+    owner.or(watcher).unwrap_or_else(|| transaction.home())
+}
+
 /// Has the first steps, which keep the order of the shards, take the locks of all later ones.
-fn lock_all(transaction: &mut Transaction<'_>, request: &Request, found: &Found) {
+fn lock_all(transaction: &mut Transaction<'_>, request: &Request) {
     for command in &request.commands {
         placement::lock(transaction, command);
     }
     for (_, key) in &request.watch.keys {
         transaction.lock(key, Mode::Shared);
     }
-    for (key, mode) in found {
-        transaction.lock(key, *mode);
+    for (key, mode) in transaction.history.found.clone() {
+        transaction.lock(&key, mode);
     }
 }
 

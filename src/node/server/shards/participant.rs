@@ -6,6 +6,7 @@
 //!
 //! Invariant: a session has at most one part, and abandons it when it ends.
 
+mod calls;
 pub(crate) mod custom;
 mod recovery;
 pub(crate) mod wire;
@@ -19,9 +20,8 @@ use pontoon_keyspace::locks::{KeySet, Mode};
 use pontoon_resp::{Proto, ReplyBuffer};
 
 pub(super) use self::recovery::State;
-use self::wire::{Op, OpKind, Request, Step};
-use crate::commands::transaction;
-use crate::dispatch::Exec;
+use self::wire::{Op, OpKind, Purpose, Request, Step};
+use crate::dispatch::{Exec, locks};
 use crate::{Server, Session, scripts};
 
 /// Whether `args` is a [`Request`], and so is not a command.
@@ -94,24 +94,45 @@ impl<'a> Op<'a> {
         let spec = table::resolve(args).ok()?;
         spec.accepts(args.len()).then_some((spec, args))
     }
+
+    /// The command, if the operation runs it on this shard's own keys.
+    fn local_command(&self) -> Option<(&'static Spec, &[&'a [u8]])> {
+        let runs = self.call.is_none_or(|call| call.purpose == Purpose::Run);
+        self.command()
+            .filter(|_| runs && self.kind == OpKind::Command)
+    }
+
+    /// Whether the operation uses no key but those that [`Step::keys`] returns.
+    fn declares_all_keys(&self) -> bool {
+        match self.local_command() {
+            Some((spec, _)) => {
+                locks::declares_all_keys(spec) && (spec.has_keys() || self.call.is_some())
+            }
+            None => self.kind == OpKind::Command,
+        }
+    }
 }
 
 impl<'a> Step<'a> {
     /// The flags that the step is checked against.
     pub(crate) fn flags(&self, server: &Server, core: &EngineState) -> Flags {
-        let flags = self.ops.iter().map(|op| match op.command() {
-            Some((spec, args)) if spec.has(Flags::NO_MANDATORY_KEYS) => {
+        let flags = self.ops.iter().map(|op| match (op.command(), op.call) {
+            (Some((spec, _)), Some(call)) if !call.is_whole_script() => call.flags(spec),
+            (Some((spec, args)), _) if spec.has(Flags::NO_MANDATORY_KEYS) => {
                 scripts::flags_of(server, core, spec, args).union(Flags::NO_MANDATORY_KEYS)
             }
-            Some((spec, _)) => spec.flags,
-            None => custom::flags(&op.words),
+            (Some((spec, _)), _) => spec.flags,
+            (None, _) => custom::flags(&op.words),
         });
         flags.fold(Flags::default(), Flags::union)
     }
 
     fn local_commands(&self) -> impl Iterator<Item = (&'static Spec, &[&'a [u8]])> {
-        let commands = self.ops.iter().filter(|op| op.kind == OpKind::Command);
-        commands.filter_map(|op| op.command())
+        self.ops.iter().filter_map(Op::local_command)
+    }
+
+    pub(crate) fn declares_all_keys(&self) -> bool {
+        self.ops.iter().all(Op::declares_all_keys)
     }
 
     /// The keys that the step declares. Only its run shows which of them a command changes.
@@ -140,7 +161,7 @@ impl<'a> Step<'a> {
     /// The keys whose values a tiered service reads before the step.
     pub(crate) fn named_keys(&self) -> Vec<NamedKey<'a>> {
         let mut keys = Vec::new();
-        if self.ops.iter().any(|op| op.kind == OpKind::Custom) {
+        if self.ops.iter().any(|op| op.local_command().is_none()) {
             keys.extend(self.locks.iter().map(|&(key, _)| NamedKey::with_value(key)));
         }
         for (spec, args) in self.local_commands() {
@@ -157,19 +178,32 @@ impl<'a> Step<'a> {
         output: &mut Output,
     ) -> Result<(), CommandError> {
         for op in &self.ops {
+            let script_call = op.call.filter(|call| !call.is_whole_script());
+            let proto = match script_call {
+                Some(call) if call.is_resp3 => Proto::Resp3,
+                Some(_) => Proto::Resp2,
+                None => proto,
+            };
+
             let mut reply = ReplyBuffer::new(proto).budgeted();
             if op.kind == OpKind::Custom {
                 let before = tentative::position(exec.core);
-                custom::run(exec, &op.words, &mut reply)?;
+                custom::run(exec, op, &mut reply)?;
                 output.has_custom_changes |= tentative::position(exec.core) != before;
+            } else if let Some(call) = script_call {
+                // The script gets an error if the command is unknown.
+                scripts::host::serve_remote_call(exec, call, &op.words, &mut reply);
             } else {
                 let (spec, args) = op.command().ok_or(CommandError::SYNTAX)?;
-                transaction::run_queued(exec, spec, args, &mut reply);
+                calls::run(exec, op.call, spec, args, &mut reply);
             }
             if exec.abort.is_some() {
                 break;
             }
 
+            if let Some(error) = CommandError::of_overflow(&mut reply) {
+                return Err(error);
+            }
             output.errors += reply.error_count();
             output.replies.bulk(reply.as_slice());
             if let Some(error) = CommandError::of_overflow(&mut output.replies) {

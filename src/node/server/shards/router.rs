@@ -54,6 +54,7 @@ use self::forwarding::Forwarded;
 pub(crate) use self::forwarding::Target;
 pub(super) use self::links::Links;
 use self::plan::{Part, Parts, Plan};
+pub(crate) use self::plan::{scan_reply, scan_request};
 use self::procedure::Running;
 pub(crate) use self::procedure::{Call, Caller, Failure, Procedure, RoutedSession, Start};
 use self::sessions::Sessions;

@@ -35,6 +35,11 @@ pub type Connections = BoxStream<'static, anyhow::Result<(Stream, Dialect)>>;
 pub trait Connector: Send + Sync {
     /// Connects to all data nodes of `shard` at once.
     fn connect(&self, shard: Entry) -> Connections;
+
+    /// Whether all nodes run on one thread, whose steps must not depend on any other.
+    fn is_simulated(&self) -> bool {
+        false
+    }
 }
 
 /// The [`Connector`] of a real machine, with this node's cluster ID and certificate.

@@ -15,6 +15,7 @@ use pontoon_engine::{EngineState, borrow};
 use pontoon_net::shard_status::Survey;
 use pontoon_resp::slot;
 
+use super::coordinator::undeclared;
 use super::{gather, rules};
 use crate::dispatch::Exec;
 use crate::dispatch::slots::{self, ALL_SHARDS, CROSS_SLOT, OTHER_DATABASE};
@@ -68,7 +69,8 @@ pub(crate) fn late_refusal(
     }
 
     let keys = table::keys(spec, args);
-    if keys.len() < 2 {
+    // A script sends its commands to their keys, whatever their size is.
+    if keys.len() < 2 || undeclared::is_script(spec) {
         return None;
     }
     let mut weights: BTreeMap<u16, usize> = BTreeMap::new();

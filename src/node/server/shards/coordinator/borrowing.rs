@@ -1,7 +1,10 @@
 //! Runs a command of a transaction on one shard, the *executor*, with the values of other shards.
 //!
-//! The executor has the keys that the command reads, as far as possible. Keys that it only writes
+//! The executor has the most bytes of the values that the command reads. Keys that it only writes
 //! travel as outlines, so LMOVE or the destination of SUNIONSTORE can have any size.
+//!
+//! A whole script runs in this way only if it needs too many round trips for `script`, or while some
+//! shard runs release 0.5.0.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -28,9 +31,6 @@ const TOO_MANY_RUNS: CommandError = CommandError::new(
      nothing was changed: declare its keys, or give them a common hash tag",
 );
 
-/// The undeclared keys that a request has used. Its next attempt locks them from the start.
-pub(super) type Found = BTreeMap<Bytes, Mode>;
-
 /// How much a command needs of a key.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Extent {
@@ -52,13 +52,12 @@ struct Borrowed {
 pub(super) async fn run(
     transaction: &mut Transaction<'_>,
     command: &Command,
-    found: &mut Found,
 ) -> Result<Bytes, Interruption> {
     let mut needs = needs_of(command);
     let keys_max = needs.len() + KEYS_MAX;
     let mut executor = match command.spec.routing {
         Routing::FirstExisting => owner_of_first_existing(transaction, command, &needs).await?,
-        _ => owner_of_most_reads(transaction, command),
+        _ => owner_of_heaviest(transaction, command, &needs).await?,
     };
 
     let mut borrowed = Borrowed::default();
@@ -91,7 +90,7 @@ pub(super) async fn run(
                 }
                 return Ok(reply);
             }
-            Outcome::Needs(keys) => add_needs(transaction, command, keys, &mut needs, found),
+            Outcome::Needs(keys) => add_needs(transaction, command, keys, &mut needs),
         }
         if needs.len() > keys_max {
             return Err(TOO_MANY_KEYS.into());
@@ -123,7 +122,6 @@ fn add_needs(
     command: &Command,
     keys: Vec<Bytes>,
     needs: &mut Needs,
-    found: &mut Found,
 ) {
     let strays = &transaction.caller.shards.coordinator.strays;
     strays.insert(command.spec, &command.words());
@@ -140,11 +138,38 @@ fn add_needs(
         }
 
         transaction.lock(&key, mode);
-        if found.len() < KEYS_MAX {
-            let known = found.entry(key).or_insert(mode);
-            *known = mode.max(*known);
-        }
+        transaction.history.note_key(&key, mode);
     }
+}
+
+async fn owner_of_heaviest(
+    transaction: &mut Transaction<'_>,
+    command: &Command,
+    needs: &Needs,
+) -> Result<u16, Interruption> {
+    let mut requests = BTreeMap::<u16, Vec<Bytes>>::new();
+    for (name, _) in needs.iter().filter(|(_, extent)| **extent == Extent::Value) {
+        let words = requests.entry(transaction.owner(name));
+        words
+            .or_insert_with(|| vec![Bytes::from_static(custom::WEIGH)])
+            .push(name.clone());
+    }
+    if requests.len() < 2 || !transaction.is_timed {
+        return Ok(owner_of_most_reads(transaction, command));
+    }
+
+    let mut ids = Vec::new();
+    for (shard, words) in requests {
+        ids.push((shard, transaction.queue(shard, OpKind::Custom, words)));
+    }
+    transaction.flush().await?;
+
+    let mut weights = BTreeMap::new();
+    for (shard, id) in ids {
+        let reply = transaction.take_reply(id);
+        weights.insert(shard, Lent::decode(&reply).ok_or(MALFORMED)?.weight);
+    }
+    Ok(greatest(&weights).unwrap_or_else(|| transaction.home()))
 }
 
 fn owner_of_most_reads(transaction: &Transaction<'_>, command: &Command) -> u16 {

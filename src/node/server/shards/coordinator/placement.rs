@@ -1,19 +1,19 @@
 //! Decides where each command of a transaction runs, and puts its reply together.
 
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 
 use pontoon_engine::command::table::{Control, Flags, Merge, Properties, Routing, key};
 use pontoon_keyspace::locks::Mode;
 use pontoon_resp::ReplyBuffer;
 
-use super::borrowing::{self, Found};
 use super::request::Command;
 use super::transaction::{OpId, Transaction};
-use super::{Interruption, undeclared};
+use super::{Interruption, borrowing, undeclared};
+use crate::shards::listing;
 use crate::shards::participant::custom;
 use crate::shards::participant::wire::OpKind;
-use crate::shards::router::merge;
 use crate::shards::router::split::Split;
+use crate::shards::router::{merge, scan_reply, scan_request};
 
 pub(super) enum Placement {
     /// The command need not run, and has this reply.
@@ -22,6 +22,7 @@ pub(super) enum Placement {
     Owner(u16),
     Split(Split),
     AllShards(Merge),
+    Scan,
     EachStream,
     Borrowing,
 }
@@ -32,6 +33,8 @@ pub(super) enum Answer {
     Whole(OpId),
     /// Several operations, each with the numbers of its keys.
     Merged(Merge, Vec<(OpId, Vec<usize>)>),
+    /// A page of SCAN, and its shard.
+    Page(OpId, u16),
     Streams(Vec<OpId>),
 }
 
@@ -51,8 +54,14 @@ impl Placement {
 
         let mut owners = command.keys().map(|(name, _)| transaction.owner(name));
         let Some(first) = owners.next() else {
+            if listing::lists_keys(spec)
+                && let Some(shard) = listing::only_shard(transaction.map, spec, &command.words())
+            {
+                return Placement::Owner(shard);
+            }
             return match spec.routing {
                 Routing::AllShards(merge) => Placement::AllShards(merge),
+                Routing::Scan => Placement::Scan,
                 _ => Placement::Keyless,
             };
         };
@@ -75,7 +84,6 @@ impl Placement {
         self,
         transaction: &mut Transaction<'_>,
         command: &Command,
-        found: &mut Found,
     ) -> Result<Answer, Interruption> {
         let args = &command.args;
         Ok(match self {
@@ -99,10 +107,12 @@ impl Placement {
                 }
                 Answer::Merged(merge, pieces)
             }
-            Placement::EachStream => read_streams(transaction, command).await?,
-            Placement::Borrowing => {
-                Answer::Known(borrowing::run(transaction, command, found).await?)
+            Placement::Scan => {
+                let (shard, words) = scan_request(args, transaction.map);
+                Answer::Page(queue(transaction, shard, command, words), shard)
             }
+            Placement::EachStream => read_streams(transaction, command).await?,
+            Placement::Borrowing => Answer::Known(borrowing::run(transaction, command).await?),
         })
     }
 }
@@ -188,6 +198,10 @@ impl Answer {
                 let keys: Vec<&[usize]> = pieces.iter().map(|(_, keys)| &keys[..]).collect();
                 let merged = merge::combine(kind, &super::words(&replies), &keys, out.proto());
                 out.raw(&merged);
+            }
+            Answer::Page(id, shard) => {
+                let reply = BytesMut::from(transaction.take_reply(id));
+                out.raw(&scan_reply(reply, shard, transaction.map));
             }
             Answer::Streams(ids) => {
                 let replies: Vec<Bytes> = ids

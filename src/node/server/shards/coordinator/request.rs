@@ -27,9 +27,12 @@ pub(super) struct Command {
 }
 
 impl Command {
-    fn new(args: Vec<Bytes>) -> Option<Command> {
+    /// Returns `None` for an unknown command, or a wrong number of arguments.
+    pub(super) fn new(args: Vec<Bytes>) -> Option<Command> {
         let words = super::words(&args);
-        let spec = table::resolve(&words).ok()?;
+        let spec = table::resolve(&words)
+            .ok()
+            .filter(|spec| spec.accepts(words.len()))?;
         let positions = table::keys(spec, &words);
         Some(Command {
             spec,
@@ -157,6 +160,12 @@ impl Request {
 
     pub(super) fn may_write(&self) -> bool {
         self.commands.iter().any(Command::may_write)
+    }
+
+    /// Whether the request has TIME, or a script that could call it.
+    pub(super) fn may_read_time(&self) -> bool {
+        let mut specs = self.commands.iter().map(|command| command.spec);
+        specs.any(|spec| spec.full_name == "time" || undeclared::is_script(spec))
     }
 
     /// The shard that can run the request as an ordinary one: the only one that watches keys, or

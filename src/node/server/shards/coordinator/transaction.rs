@@ -4,8 +4,8 @@
 //! independent of each other therefore takes one step on each shard.
 //!
 //! Invariants:
-//! - A step waits long for locks only on a shard above all that the attempt has used, so every
-//!   deadlock has a member that soon gives up.
+//! - A step waits long for locks only on a shard above all that the attempt has used, and only
+//!   while it occupies no script's thread. Every deadlock thus has a member that soon gives up.
 //! - The parts are aborted only if the commit is known not to have happened.
 
 use std::collections::BTreeMap;
@@ -19,8 +19,13 @@ use pontoon_keyspace::locks::Mode;
 use pontoon_keyspace::shard::SlotMap;
 use pontoon_resp::slot;
 
+use super::history::History;
+use super::time::Time;
 use super::{Interruption, send_caching, words};
-use crate::shards::participant::wire::{Op, OpKind, Receipt, Reply, Request, Step, Then};
+use crate::shards::participant::custom;
+use crate::shards::participant::wire::{
+    Op, OpKind, Purpose, Reading, Receipt, Reply, Request, ScriptCall, Step, Then,
+};
 use crate::shards::router::{Call, Caller, Failure, RoutedSession};
 
 /// How long a step waits for locks in the order of the shards. Against that order, it waits a
@@ -29,6 +34,8 @@ const ORDERED_WAIT_MS: u64 = 10_000;
 const UNORDERED_WAIT_MS: u64 = 50;
 /// The attempts that may choose their deciding shard against the order.
 const UNORDERED_ATTEMPTS_MAX: u64 = 3;
+/// After this many stale attempts, a script keeps its time whichever keys it finds.
+const STALE_ATTEMPTS_MAX: u64 = 3;
 /// The copies of a step's reply for which there must be memory.
 const COPIES: usize = 4;
 
@@ -40,6 +47,16 @@ struct Queued {
     id: OpId,
     kind: OpKind,
     words: Vec<Bytes>,
+    call: Option<ScriptCall>,
+}
+
+impl Queued {
+    fn needs_time(&self) -> bool {
+        match self.kind {
+            OpKind::Command => self.call.is_none_or(|call| call.purpose != Purpose::Export),
+            OpKind::Custom => self.words[0] != custom::WEIGH,
+        }
+    }
 }
 
 /// The attempt's state on one shard, and what the next step there will carry.
@@ -48,6 +65,7 @@ struct Part {
     has_started: bool,
     checks_watch: bool,
     expects_changes: bool,
+    has_script_write: bool,
     locks: Vec<(Bytes, Mode)>,
     queued: Vec<Queued>,
 }
@@ -55,14 +73,21 @@ struct Part {
 /// A step whose reply has not been read.
 struct Sent {
     call: Call,
+    shard: u16,
     ids: Vec<OpId>,
+    needs_time: bool,
 }
 
 pub(super) struct Transaction<'a> {
     pub caller: &'a Caller,
     pub map: &'a SlotMap,
-    /// The number of earlier attempts that have ended in a conflict.
-    attempt: u64,
+    pub history: &'a mut History,
+    /// False while some shard runs release 0.5.0, whose steps have no time and no script calls.
+    pub is_timed: bool,
+    pub time: Time,
+    /// The context of the commands that are queued from now on, if a script has called them.
+    pub call: Option<ScriptCall>,
+    pub is_running_script: bool,
     caching: Option<bool>,
     parts: BTreeMap<u16, Part>,
     /// The commands without keys, which the deciding shard runs.
@@ -71,7 +96,7 @@ pub(super) struct Transaction<'a> {
     received_bytes: usize,
     /// An earlier step has changed data.
     has_changes: bool,
-    /// The shard that has run the last script. It decides, so that its messages precede the reply.
+    /// The shard with the last script's messages. It decides, so that they precede the reply.
     pub script_shard: Option<u16>,
 }
 
@@ -79,13 +104,17 @@ impl<'a> Transaction<'a> {
     pub(super) fn new(
         caller: &'a Caller,
         map: &'a SlotMap,
-        attempt: u64,
+        history: &'a mut History,
         caching: Option<bool>,
     ) -> Self {
         Transaction {
             caller,
             map,
-            attempt,
+            is_timed: caller.shards.coordinator.may_send_timed_steps(),
+            time: Time::new(history.stale_attempts < STALE_ATTEMPTS_MAX),
+            history,
+            call: None,
+            is_running_script: false,
             caching,
             parts: BTreeMap::new(),
             keyless: Vec::new(),
@@ -118,6 +147,7 @@ impl<'a> Transaction<'a> {
             has_started: false,
             checks_watch: false,
             expects_changes: false,
+            has_script_write: false,
             locks: Vec::new(),
             queued: Vec::new(),
         })
@@ -146,20 +176,50 @@ impl<'a> Transaction<'a> {
 
     pub(super) fn queue(&mut self, shard: u16, kind: OpKind, words: Vec<Bytes>) -> OpId {
         let id = self.next_id();
-        self.part(shard).queued.push(Queued { id, kind, words });
+        let runs_command =
+            kind == OpKind::Command || [custom::RUN, custom::TRY].contains(&&words[0][..]);
+        let mut call = self.call.filter(|_| runs_command);
+
+        let part = self.part(shard);
+        if let Some(call) = call.as_mut().filter(|call| call.is_first_write) {
+            // A trial keeps no change.
+            call.is_first_write = !part.has_script_write;
+            part.has_script_write |= words[0] != custom::TRY;
+        }
+        part.queued.push(Queued {
+            id,
+            kind,
+            words,
+            call,
+        });
         id
     }
 
     pub(super) fn queue_keyless(&mut self, words: Vec<Bytes>) -> OpId {
         let id = self.next_id();
         let kind = OpKind::Command;
-        self.keyless.push(Queued { id, kind, words });
+        self.keyless.push(Queued {
+            id,
+            kind,
+            words,
+            call: None,
+        });
         id
     }
 
     fn next_id(&mut self) -> OpId {
         self.replies.push(Bytes::new());
         OpId(self.replies.len() - 1)
+    }
+
+    /// The number that the next operation will get.
+    pub(super) fn next_op(&self) -> OpId {
+        OpId(self.replies.len())
+    }
+
+    /// Frees the replies of `first` and all later operations, which must have been flushed.
+    pub(super) fn forget_replies_from(&mut self, first: OpId) {
+        self.replies.truncate(first.0);
     }
 
     /// Takes the reply of an operation that has been flushed or committed.
@@ -172,6 +232,12 @@ impl<'a> Transaction<'a> {
         let shards = self.shards_where(|part| {
             !(part.has_started && part.locks.is_empty() && part.queued.is_empty())
         });
+        self.step_on(&shards, None).await.map(drop)
+    }
+
+    /// Takes a step on every shard, so that none takes its part for abandoned.
+    pub(super) async fn renew(&mut self) -> Result<(), Interruption> {
+        let shards = self.shards_where(|part| part.has_started);
         self.step_on(&shards, None).await.map(drop)
     }
 
@@ -192,11 +258,11 @@ impl<'a> Transaction<'a> {
 
         let prepared = self.step_on(&others, Some(decider)).await?;
         self.confirm_revocable(decider, &prepared).await?;
-        let Sent { call, ids } = self.send_step(decider, Then::Commit { prepared })?;
+        let Sent { call, ids, .. } = self.send_step(decider, Then::Commit { prepared })?;
         let receipt = match call.await {
             Err(Failure::Lost(_)) => return Err(Interruption::UnknownOutcome),
             Ok(reply) if is_unknown_outcome(&reply) => return Err(Interruption::UnknownOutcome),
-            reply => self.accept(reply?, &ids)?,
+            reply => self.accept(reply?, decider, &ids)?,
         };
 
         // The reply need not wait for this, because a request for one of the keys does.
@@ -262,7 +328,7 @@ impl<'a> Transaction<'a> {
         let has_all_locks = self.parts.values().all(|part| part.has_started);
         match writers[..] {
             [.., writer] if has_all_locks => writer,
-            [writer] if self.attempt < UNORDERED_ATTEMPTS_MAX => writer,
+            [writer] if self.history.conflicts < UNORDERED_ATTEMPTS_MAX => writer,
             _ => self
                 .parts
                 .keys()
@@ -305,11 +371,17 @@ impl<'a> Transaction<'a> {
 
     fn send_step(&mut self, shard: u16, then: Then) -> Result<Sent, Interruption> {
         let is_in_order = self.parts.range(shard..).all(|(_, part)| !part.has_started);
-        let wait_ms = if is_in_order {
+        let wait_ms = if is_in_order && !self.is_running_script {
             ORDERED_WAIT_MS
         } else {
-            (UNORDERED_WAIT_MS * (self.attempt + 1)).min(ORDERED_WAIT_MS)
+            (UNORDERED_WAIT_MS * (self.history.conflicts + 1)).min(ORDERED_WAIT_MS)
         };
+
+        let needs_time = self.part(shard).queued.iter().any(Queued::needs_time);
+        if needs_time {
+            self.time.fix_early();
+        }
+        let clock = self.is_timed.then(|| self.time.clock());
 
         let caching = self.caching;
         let part = self.part(shard);
@@ -321,6 +393,7 @@ impl<'a> Transaction<'a> {
         let ops = queued.iter().map(|op| Op {
             kind: op.kind,
             words: words(&op.words),
+            call: op.call,
         });
         let step = Step {
             is_first,
@@ -329,10 +402,16 @@ impl<'a> Transaction<'a> {
             locks: locks.iter().map(|(key, mode)| (&key[..], *mode)).collect(),
             ops: ops.collect(),
             then,
+            clock,
         };
         let call = self.send(shard, &Request::Step(step))?;
         let ids = queued.iter().map(|op| op.id).collect();
-        Ok(Sent { call, ids })
+        Ok(Sent {
+            call,
+            shard,
+            ids,
+            needs_time,
+        })
     }
 
     fn send(&mut self, shard: u16, request: &Request<'_>) -> Result<Call, CommandError> {
@@ -353,12 +432,31 @@ impl<'a> Transaction<'a> {
         {
             return Err(CommandError::NO_MEMORY.into());
         }
-        self.accept(reply, &sent.ids)
+
+        let receipt = self.accept(reply, sent.shard, &sent.ids)?;
+        if sent.needs_time {
+            self.time.fix_early();
+        }
+        if self.time.is_stale() {
+            return Err(Interruption::Stale);
+        }
+        Ok(receipt)
     }
 
-    fn accept(&mut self, reply: BytesMut, ids: &[OpId]) -> Result<Receipt, Interruption> {
+    fn accept(
+        &mut self,
+        reply: BytesMut,
+        shard: u16,
+        ids: &[OpId],
+    ) -> Result<Receipt, Interruption> {
         match Reply::decode(reply.freeze()) {
             Reply::Done { replies, receipt } => {
+                if let Some(reading) = replies
+                    .get(ids.len())
+                    .and_then(|last| Reading::decode(last))
+                {
+                    self.time.note(reading);
+                }
                 for (id, reply) in ids.iter().zip(replies) {
                     // A slice would keep the values that the same step has lent.
                     self.replies[id.0] = Bytes::copy_from_slice(&reply);
@@ -368,6 +466,12 @@ impl<'a> Transaction<'a> {
             }
             Reply::WatchFailed => Err(Interruption::WatchFailed),
             Reply::Locked | Reply::Lost => Err(Interruption::Conflict),
+            Reply::Paused => Err(Interruption::Paused(shard)),
+            Reply::Stale => Err(Interruption::Stale),
+            // This is how release 0.5.0 answers a request that it does not know.
+            Reply::Failed(text) if self.is_timed && text == CommandError::SYNTAX.as_str() => {
+                Err(Interruption::Outdated)
+            }
             Reply::Failed(text) => Err(CommandError::text(String::from_utf8_lossy(&text)).into()),
             Reply::Ok => Err(MALFORMED.into()),
         }

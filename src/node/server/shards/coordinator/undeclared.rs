@@ -1,8 +1,8 @@
 //! Finds the keys that a script or SORT uses without declaring them.
 //!
 //! A script first runs on one shard, like any request. If it *strays* to another shard's key, it is
-//! undone and left to the coordinator. There it runs with a [`Loan`], and goes on past a missing
-//! key as if that did not exist, so that one run finds many.
+//! undone and left to the coordinator. A command that runs on borrowed values has a [`Loan`], and
+//! goes on past a missing key as if that did not exist, so that one run finds many.
 
 use std::collections::{BTreeSet, HashSet};
 use std::sync::Arc;
@@ -19,6 +19,7 @@ use pontoon_keyspace::shard::Ownership;
 use pontoon_resp::slot;
 
 use crate::dispatch::slots;
+use crate::shards::listing;
 
 /// The most undeclared keys of one command. Their names are limited to [`WEIGHT_MAX`] bytes.
 pub(super) const KEYS_MAX: usize = 100_000;
@@ -49,6 +50,8 @@ pub(crate) struct Loan {
     reached: BTreeSet<Bytes>,
     reached_bytes: usize,
     lacks_values: bool,
+    /// A script has called a command such as KEYS, for which no values suffice.
+    has_listed_keys: bool,
 }
 
 impl Loan {
@@ -59,12 +62,13 @@ impl Loan {
             reached: BTreeSet::new(),
             reached_bytes: 0,
             lacks_values: false,
+            has_listed_keys: false,
         }
     }
 
     /// Whether the command has seen the true value of every key.
     pub(crate) fn is_sufficient(&self) -> bool {
-        !self.lacks_values
+        !self.lacks_values && !self.has_listed_keys
     }
 
     /// Notes the keys of a command that a script is about to call.
@@ -74,6 +78,11 @@ impl Loan {
         spec: &Spec,
         args: Args<'_>,
     ) -> Result<(), CommandError> {
+        if listing::lists_keys(spec) {
+            self.has_listed_keys = true;
+            return Err(listing::TOO_OLD);
+        }
+
         for key in table::keys(spec, args) {
             self.note(args[key.at])?;
         }
@@ -112,6 +121,9 @@ impl Loan {
     }
 
     pub(crate) fn into_needed_keys(self) -> Result<Vec<Bytes>, CommandError> {
+        if self.has_listed_keys {
+            return Err(listing::TOO_OLD);
+        }
         if self.is_overfull() {
             return Err(TOO_MANY_KEYS);
         }

@@ -15,12 +15,15 @@ use pontoon_keyspace::mutation::codec::{get_bytes, get_u64, put_bytes, put_u64};
 use pontoon_keyspace::shard::Ownership;
 use pontoon_resp::ReplyBuffer;
 
-use crate::commands::transaction;
+use super::calls::{self, ScriptCall};
+use super::wire::Op;
 use crate::dispatch::Exec;
 use crate::shards::coordinator::undeclared::Loan;
 
 /// `LEND key...` replies with a [`Lent`].
 pub(crate) const LEND: &[u8] = b"LEND";
+/// `WEIGH key...` replies with a [`Lent`] without values.
+pub(crate) const WEIGH: &[u8] = b"WEIGH";
 /// `OUTLINE member key...` replies with a [`Lent`] without weight.
 pub(crate) const OUTLINE: &[u8] = b"OUTLINE";
 /// `TRACK key...` counts the keys as read, for client-side caching.
@@ -138,13 +141,18 @@ pub(crate) fn flags(words: Args<'_>) -> Flags {
 /// Runs an operation within a step.
 pub(crate) fn run(
     exec: &mut Exec<'_>,
-    words: Args<'_>,
+    op: &Op<'_>,
     out: &mut ReplyBuffer,
 ) -> Result<(), CommandError> {
+    let words = &op.words[..];
     match words {
         [LEND, keys @ ..] => {
             let (weight, values) = borrow::lend(exec.core, keys);
             Lent::write(weight, values.bytes(), out);
+        }
+        [WEIGH, keys @ ..] => {
+            let weights = keys.iter().map(|key| borrow::weight_of(&exec.core.ks, key));
+            Lent::write(weights.sum(), &[], out);
         }
         [OUTLINE, member, keys @ ..] => {
             Lent::write(0, borrow::outline(exec.core, keys, member).bytes(), out);
@@ -160,12 +168,12 @@ pub(crate) fn run(
         [RUN, keys, values, args @ ..] => {
             let keys = unpack(keys).ok_or(MALFORMED)?;
             let reply = ReplyBuffer::new(out.proto()).budgeted();
-            out.raw(&run_with_values(exec, &keys, values, args, reply)?.encode());
+            out.raw(&run_with_values(exec, &keys, values, (args, op.call), reply)?.encode());
         }
         [TRY, args @ ..] => {
             let spec = resolve(args)?;
             let mark = tentative::begin(exec.core);
-            transaction::run_queued(exec, spec, args, out);
+            calls::run(exec, op.call, spec, args, out);
             tentative::end(exec.core, mark);
         }
         [APPLY | GROW, share] => {
@@ -187,7 +195,7 @@ fn run_with_values(
     exec: &mut Exec<'_>,
     keys: Args<'_>,
     values: &[u8],
-    args: Args<'_>,
+    (args, call): (Args<'_>, Option<ScriptCall>),
     mut reply: ReplyBuffer,
 ) -> Result<Outcome, CommandError> {
     let own = Ownership::of(&exec.core.ks.system)
@@ -197,7 +205,7 @@ fn run_with_values(
 
     let mark = tentative::begin(exec.core);
     let installed = borrow::install(exec.core, keys, values);
-    let shares = installed.and_then(|()| run_and_divide(exec, &own, args, &mut reply));
+    let shares = installed.and_then(|()| run_and_divide(exec, &own, args, call, &mut reply));
     tentative::end(exec.core, mark);
 
     let loan = exec.session.execution.loan.take().ok_or(MALFORMED)?;
@@ -233,6 +241,7 @@ fn run_and_divide(
     exec: &mut Exec<'_>,
     own: &Ownership,
     args: Args<'_>,
+    call: Option<ScriptCall>,
     reply: &mut ReplyBuffer,
 ) -> Result<BTreeMap<u16, Share>, CommandError> {
     let spec = resolve(args)?;
@@ -247,7 +256,7 @@ fn run_and_divide(
         None => Ok(()),
     };
     if noted.is_ok() && has_values(exec) {
-        transaction::run_queued(exec, spec, args, reply);
+        calls::run(exec, call, spec, args, reply);
     }
     let changes = tentative::end(exec.core, mark);
     noted?;

@@ -4,6 +4,9 @@
 //! after it. Its reply is an array of strings: its receipt, the reply of each operation, and the
 //! receipt's stamp, which is known only after the commit.
 //!
+//! Release 0.5.0 knows only `STEP`. A `TIMED-STEP` also has a [`Clock`] and may have [`ScriptCall`]s,
+//! and its reply has a [`Reading`] after those of the operations.
+//!
 //! Invariant: the encoding never changes, so that releases understand each other.
 
 use std::borrow::Cow;
@@ -18,12 +21,16 @@ use pontoon_keyspace::mutation::codec::{get_bytes, get_u64, put_bytes, put_u64};
 use pontoon_keyspace::transactions::{Stamp, Ticket};
 use pontoon_resp::number::parse_u64;
 
+pub(crate) use super::calls::{Purpose, ScriptCall};
+
 pub(super) const PREFIX: &[u8] = b"TXN";
 
 // These replies are not errors, because the client never sees them.
 pub(crate) const WATCH_FAILED: &[u8] = b"+WATCH-FAILED\r\n";
 pub(crate) const LOCKED: &[u8] = b"+LOCKED\r\n";
 pub(crate) const LOST: &[u8] = b"+LOST\r\n";
+pub(crate) const PAUSED: &[u8] = b"+PAUSED\r\n";
+pub(crate) const STALE: &[u8] = b"+STALE\r\n";
 pub(crate) const OK: &[u8] = b"+OK\r\n";
 
 pub(crate) const TOO_OLD: CommandError = CommandError::new(
@@ -47,6 +54,41 @@ pub(crate) enum OpKind {
 pub(crate) struct Op<'a> {
     pub kind: OpKind,
     pub words: Vec<&'a [u8]>,
+    /// Set if the operation's command belongs to a script that runs at the coordinator.
+    pub call: Option<ScriptCall>,
+}
+
+/// The time of a transaction, in cluster time; see `coordinator::time`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Clock {
+    /// The time at which the step runs, or 0 for the shard's own.
+    pub time_ms: u64,
+    /// From this time, the step is [`STALE`] if it needs a further lock.
+    pub valid_until_ms: u64,
+}
+
+/// What a shard reports about the keys that a step has added to its part.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Reading {
+    /// When it has locked them, or 0 if there were none.
+    pub locked_ms: u64,
+    pub next_expiry_ms: u64,
+}
+
+impl Reading {
+    pub(crate) fn encode(self) -> Vec<u8> {
+        [self.locked_ms, self.next_expiry_ms]
+            .map(u64::to_be_bytes)
+            .concat()
+    }
+
+    pub(crate) fn decode(bytes: &[u8]) -> Option<Reading> {
+        let (locked, next_expiry) = bytes.split_first_chunk()?;
+        Some(Reading {
+            locked_ms: u64::from_be_bytes(*locked),
+            next_expiry_ms: u64::from_be_bytes(next_expiry.try_into().ok()?),
+        })
+    }
 }
 
 /// What becomes of a part after a step.
@@ -75,6 +117,8 @@ pub(crate) struct Step<'a> {
     pub locks: Vec<(&'a [u8], Mode)>,
     pub ops: Vec<Op<'a>>,
     pub then: Then,
+    /// `None` if the coordinator or some shard runs release 0.5.0.
+    pub clock: Option<Clock>,
 }
 
 #[derive(Debug, PartialEq, Eq)]
@@ -86,6 +130,8 @@ pub(crate) enum Request<'a> {
     Release,
     /// Discards a part. Its transaction must be certain never to commit.
     Abort,
+    /// Replies once the shard is no longer paused.
+    AwaitUnpause,
 }
 
 /// After any reply to a step but `Done`, the step has done nothing, and its part has ended.
@@ -101,6 +147,10 @@ pub(crate) enum Reply {
     Locked,
     /// This part or a prepared one has lost its locks.
     Lost,
+    /// CLIENT PAUSE holds back the step.
+    Paused,
+    /// See [`Clock::valid_until_ms`].
+    Stale,
     /// The text of an error.
     Failed(Bytes),
 }
@@ -111,7 +161,12 @@ impl<'a> Request<'a> {
         let name = |name: &'static str| Cow::Borrowed(name.as_bytes());
         match self {
             Request::Step(step) => {
-                words.extend([name("STEP"), Cow::Owned(step.header())]);
+                let form = if step.clock.is_some() {
+                    "TIMED-STEP"
+                } else {
+                    "STEP"
+                };
+                words.extend([name(form), Cow::Owned(step.header())]);
                 words.extend(step.locks.iter().map(|(key, _)| Cow::Borrowed(*key)));
                 words.extend(
                     step.ops
@@ -125,6 +180,7 @@ impl<'a> Request<'a> {
             }
             Request::Release => words.push(name("RELEASE")),
             Request::Abort => words.push(name("ABORT")),
+            Request::AwaitUnpause => words.push(name("AWAIT-UNPAUSE")),
         }
 
         if words.len() > ARGS_MAX {
@@ -135,10 +191,16 @@ impl<'a> Request<'a> {
 
     pub(crate) fn decode(words: Args<'a>) -> Option<Request<'a>> {
         match words {
-            [PREFIX, b"STEP", header, rest @ ..] => Step::decode(header, rest).map(Request::Step),
+            [PREFIX, b"STEP", header, rest @ ..] => {
+                Step::decode(header, rest, false).map(Request::Step)
+            }
+            [PREFIX, b"TIMED-STEP", header, rest @ ..] => {
+                Step::decode(header, rest, true).map(Request::Step)
+            }
             [PREFIX, b"FINISH", receipt] => decode_receipt(receipt).map(Request::Finish),
             [PREFIX, b"RELEASE"] => Some(Request::Release),
             [PREFIX, b"ABORT"] => Some(Request::Abort),
+            [PREFIX, b"AWAIT-UNPAUSE"] => Some(Request::AwaitUnpause),
             _ => None,
         }
     }
@@ -148,6 +210,10 @@ impl<'a> Step<'a> {
     fn header(&self) -> Vec<u8> {
         let mut header = vec![u8::from(self.is_first), u8::from(self.checks_watch)];
         put_u64(&mut header, self.wait_ms);
+        if let Some(clock) = self.clock {
+            put_u64(&mut header, clock.time_ms);
+            put_u64(&mut header, clock.valid_until_ms);
+        }
 
         put_u64(&mut header, self.locks.len() as u64);
         header.extend(
@@ -160,6 +226,9 @@ impl<'a> Step<'a> {
         for op in &self.ops {
             header.push(u8::from(op.kind == OpKind::Custom));
             put_u64(&mut header, op.words.len() as u64);
+            if self.clock.is_some() {
+                ScriptCall::encode(op.call, &mut header);
+            }
         }
 
         match &self.then {
@@ -178,11 +247,18 @@ impl<'a> Step<'a> {
         header
     }
 
-    fn decode(mut header: &[u8], mut words: Args<'a>) -> Option<Step<'a>> {
+    fn decode(mut header: &[u8], mut words: Args<'a>, is_timed: bool) -> Option<Step<'a>> {
         let mut number = || get_u64(&mut header).ok();
         let is_first = number()? != 0;
         let checks_watch = number()? != 0;
         let wait_ms = number()?;
+        let mut clock = None;
+        if is_timed {
+            clock = Some(Clock {
+                time_ms: number()?,
+                valid_until_ms: number()?,
+            });
+        }
 
         let mut locks = Vec::new();
         for _ in 0..number()? {
@@ -205,6 +281,11 @@ impl<'a> Step<'a> {
             ops.push(Op {
                 kind,
                 words: words.split_off(..len)?.to_vec(),
+                call: if is_timed {
+                    ScriptCall::decode(&mut number)?
+                } else {
+                    None
+                },
             });
         }
 
@@ -229,6 +310,7 @@ impl<'a> Step<'a> {
             locks,
             ops,
             then,
+            clock,
         })
     }
 }
@@ -269,6 +351,8 @@ impl Reply {
             WATCH_FAILED => Reply::WatchFailed,
             LOCKED => Reply::Locked,
             LOST => Reply::Lost,
+            PAUSED => Reply::Paused,
+            STALE => Reply::Stale,
             // This is the answer of release 0.4.0.
             text if text.starts_with(b"-ERR unknown command") => failed(TOO_OLD.as_str()),
             [b'-', text @ ..] => Reply::Failed(raw.slice_ref(text.trim_ascii_end())),
@@ -308,6 +392,7 @@ mod tests {
     use pontoon_resp::{Proto, ReplyBuffer};
 
     use super::*;
+    use crate::scripts::seeds::Seed;
 
     const RECEIPT: Receipt = Receipt {
         shard: 1,
@@ -325,7 +410,13 @@ mod tests {
 
     #[test]
     fn requests_are_decoded_as_they_were_encoded() {
-        let step = |then| {
+        let step = |then, clock: Option<Clock>| {
+            let call = ScriptCall {
+                purpose: Purpose::Check,
+                has_written: true,
+                seed: Seed(u64::MAX),
+                ..ScriptCall::default()
+            };
             Request::Step(Step {
                 is_first: true,
                 checks_watch: false,
@@ -334,17 +425,28 @@ mod tests {
                 ops: vec![Op {
                     kind: OpKind::Command,
                     words: vec![&b"get"[..], &b"b"[..]],
+                    call: clock.map(|_| call),
                 }],
                 then,
+                clock,
             })
         };
 
+        let clock = Clock {
+            time_ms: 1,
+            valid_until_ms: u64::MAX,
+        };
         for request in [
-            step(Then::Hold),
-            step(Then::Prepare { decider: 7 }),
-            step(Then::Commit {
-                prepared: vec![RECEIPT; 2],
-            }),
+            step(Then::Hold, None),
+            step(Then::Hold, Some(clock)),
+            step(Then::Prepare { decider: 7 }, None),
+            step(
+                Then::Commit {
+                    prepared: vec![RECEIPT; 2],
+                },
+                Some(clock),
+            ),
+            Request::AwaitUnpause,
             Request::Finish(RECEIPT),
             Request::Release,
             Request::Abort,

@@ -297,7 +297,7 @@ impl Plan {
             Plan::Scan { .. } => {
                 let shard = parts[0].shard;
                 let reply = parts[0].reply.take().unwrap_or_default();
-                merge::with_cursor(reply, |cursor| next_cursor(map, shard, cursor))
+                scan_reply(reply, shard, map)
             }
         }
     }
@@ -365,10 +365,18 @@ fn put_commands(session: &mut Session, args: Args<'_>, request: &mut Vec<u8>) ->
 }
 
 fn scan_part(args: &[Bytes], map: &SlotMap) -> Part {
+    let (shard, args) = scan_request(args, map);
+    Part::new(shard, encode(&args), 0)
+}
+
+/// Returns the shard at which a client's SCAN continues, and the request for that shard.
+pub(crate) fn scan_request(args: &[Bytes], map: &SlotMap) -> (u16, Vec<Bytes>) {
+    let mut args = args.to_vec();
     // The shard reports a malformed cursor.
     let Ok(cursor) = scan::cursor(&args[1]) else {
-        return Part::new(0, encode(args), 0);
+        return (0, args);
     };
+
     let is_current = SERVICE_CURSORS.contains(&cursor)
         && (cursor >> VERSION_SHIFT) & VERSION_MASK == map.version & VERSION_MASK;
     let shard = (cursor >> SHARD_SHIFT) as u16 % slot::SHARDS_MAX;
@@ -378,9 +386,13 @@ fn scan_part(args: &[Bytes], map: &SlotMap) -> Part {
         (0, 0)
     };
 
-    let mut args = args.to_vec();
     args[1] = cursor.to_string().into();
-    Part::new(shard, encode(&args), 0)
+    (shard, args)
+}
+
+/// Turns the reply of `shard` to a [`scan_request`] into the client's.
+pub(crate) fn scan_reply(reply: BytesMut, shard: u16, map: &SlotMap) -> BytesMut {
+    merge::with_cursor(reply, |cursor| next_cursor(map, shard, cursor))
 }
 
 /// The cursor for the client, after `shard` has returned `cursor`.
