@@ -10,6 +10,7 @@
 mod blocking;
 mod client;
 mod commands;
+mod crossing;
 mod documented;
 mod faults;
 mod pushes;
@@ -54,6 +55,7 @@ const WORKLOADS: &[Workload] = &[
     ("watched transactions", commands::watch),
     ("commands across shards", spanning::many_keys),
     ("scripts", scripts::scripts),
+    ("scripts across shards", crossing::scripts),
     ("functions", scripts::functions),
     ("blocking pops", blocking::pops),
     ("stream reads", |worker| blocking::streams(worker, [0, 2])),

@@ -134,6 +134,8 @@ const CASES: [Case; 58] = [
     of_transactions("slot-moves-with-intent", TORN),
     of_transactions("finish-applied-twice", TORN),
     of_transactions("read-lock-outlives-lease", TORN),
+    of_transactions("step-misses-own-writes", &["reply"]),
+    of_transactions("deferred-error-ignored", TORN),
     of_transactions("restore-cuts-transaction", &["restore"]),
     of_regions("early-promotion", &["one source"]),
     of_regions("purge-claimed-log", &["copy"]),

@@ -212,24 +212,20 @@ def test_large_values_stay_where_they_are(client):
     assert not client.msetnx(dict.fromkeys(KEYS, 1))
     assert client.eval("return redis.call('llen', KEYS[1])", 2, target, other) == 2
 
-    for refused in [
-        lambda: client.rename(source, other),
-        lambda: client.pipeline().set(other, 1).eval("return 1", 2, source, target).execute(),
-    ]:
-        with pytest.raises(redis.ResponseError, match=r"8 MiB.*hash tag"):
-            refused()
+    with pytest.raises(redis.ResponseError, match=r"8 MiB.*hash tag"):
+        client.rename(source, other)
+    assert client.eval("return redis.call('llen', KEYS[1])", 2, source, target) == 1
     assert [client.llen(key) for key in KEYS] == [1, 2, 0]
 
 
-def test_undeclared_keys_are_found_together_but_not_without_end(client):
+def test_each_undeclared_key_can_lead_to_the_next(client):
     client.mset({f"next:{n}": n + 1 for n in range(300)})
     total = "local n = 0 for i = 0, 299 do n = n + redis.call('exists', 'next:' .. i) end return n"
     assert client.eval(total, 0) == 300
 
     chain = "local n = 0 while n do n = redis.call('getdel', 'next:' .. n) end"
-    with pytest.raises(redis.ResponseError, match=r"32 runs.*hash tag"):
-        client.eval(chain, 0)
-    assert client.dbsize() == 300
+    client.eval(chain, 0)
+    assert client.dbsize() == 0
 
 
 def test_a_script_cannot_borrow_a_key_that_its_user_may_not_use(service, client):

@@ -91,6 +91,10 @@ struct Connector {
 }
 
 impl shards::Connector for Connector {
+    fn is_simulated(&self) -> bool {
+        true
+    }
+
     fn connect(&self, shard: Entry) -> shards::Connections {
         let connect = |peer: String| {
             let (net, host) = (self.net.clone(), self.host);

@@ -17,11 +17,16 @@ pub(super) const ACCOUNTS: usize = PLACES.len();
 const TOKENS: usize = 2 * ACCOUNTS;
 
 /// Reads one account and changes two. Without declared keys, it finds them among its arguments.
+///
+/// It also reads one of its own writes. Some runs catch the error of a command whose reply they
+/// discard, and would corrupt a list if they went on after that command.
 const SCRIPT: &str = "local keys, id = #KEYS > 0 and KEYS or ARGV, ARGV[#ARGV] \
     local seen = redis.call('LRANGE', keys[1], 0, -1) \
     redis.call('RPUSH', keys[2], id) redis.call('DECRBY', keys[3], id) \
     redis.call('RPUSH', keys[4], id) redis.call('INCRBY', keys[5], id) \
-    return {seen}";
+    if id % 4 == 0 then pcall(function() \
+        redis.call('INCR', keys[2]) redis.call('RPUSH', keys[2], 'unreachable') end) end \
+    return redis.call('LINDEX', keys[4], -1) == id and {seen} or 'lost'";
 
 /// The list of each account.
 pub(super) type Statement = Vec<List>;
