@@ -11,6 +11,7 @@ mod blocking;
 mod client;
 mod commands;
 mod crossing;
+mod databases;
 mod documented;
 mod faults;
 mod pushes;
@@ -54,6 +55,7 @@ const WORKLOADS: &[Workload] = &[
     ("RESP3 pipelines", |worker| commands::run(worker, 3)),
     ("watched transactions", commands::watch),
     ("commands across shards", spanning::many_keys),
+    ("databases", databases::run),
     ("scripts", scripts::scripts),
     ("scripts across shards", crossing::scripts),
     ("functions", scripts::functions),

@@ -45,6 +45,10 @@ pub struct Status {
     pub usage: Option<Usage>,
     /// `None` unless the service is the source of a standby region.
     pub standby: Option<Standby>,
+    /// The shard's cluster version, and one that it knows all shards to have. Release 0.5.0
+    /// reports 0 for both.
+    pub cluster_version: u32,
+    pub service_version: u32,
 }
 
 /// What a standby region has last reported to shard 0 of its source; all 0 before its first report.

@@ -70,11 +70,7 @@ pub const RESTRICTIONS: &[Restriction] = &[
         Search,
         "a service with shards has no search indexes, and one with indexes cannot get shards",
     ),
-    refused(
-        Shards,
-        Databases,
-        "a service with shards has only database 0",
-    ),
+    limited(Shards, Databases, "SWAPDB is refused"),
     refused(Databases, Http, "HTTP requests always use database 0"),
     refused(
         Import,

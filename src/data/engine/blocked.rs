@@ -58,7 +58,7 @@ impl EngineState {
                 // A placeholder changes nothing, so only a command has to wait for locks.
                 if must_run
                     && (Locks::of(&self.ks).is_empty()
-                        || !queue::defers_blocked(self, client, ready.key()))
+                        || !queue::defers_blocked(self, client, &ready))
                     && let Some(waiter) = blocking::remove(&mut self.blocking, client)
                 {
                     self.serve(waiter);

@@ -37,8 +37,8 @@ pub const MALFORMED: CommandError =
     CommandError::new("ERR another shard has sent a malformed part of a transaction");
 
 /// A lower bound of a value's weight, for which it need not be read.
-pub fn weight_of(keyspace: &Keyspace, key: &[u8]) -> usize {
-    keyspace.key(0, key).map_or(0, |key| {
+pub fn weight_of(keyspace: &Keyspace, db: u32, key: &[u8]) -> usize {
+    keyspace.key(db, key).map_or(0, |key| {
         let by_length = key
             .string_len()
             .unwrap_or_else(|| element_count(key) * ELEMENT_WEIGHT);
@@ -65,15 +65,15 @@ fn element_count(key: KeyRef<'_>) -> usize {
 
 /// Returns the weight of the values of `keys`, and the mutations that create them. Those are
 /// omitted if the weight exceeds [`WEIGHT_MAX`].
-pub fn lend(state: &mut EngineState, keys: Args<'_>) -> (usize, Writer) {
-    let mut ctx = state.ctx(0);
+pub fn lend(ctx: &mut Ctx<'_>, keys: Args<'_>) -> (usize, Writer) {
     let offset = ctx.clock_offset();
     let mut values = Writer::default();
     let mut weight = 0;
 
     for key in keys {
-        delete_if_expired(&mut ctx, key);
-        if put_value(ctx.ks, (*key, *key), offset, &mut weight, &mut values).is_err() {
+        delete_if_expired(ctx, key);
+        let key = (ctx.db, *key);
+        if put_value(ctx.ks, key, key, offset, &mut weight, &mut values).is_err() {
             return (weight, Writer::default());
         }
     }
@@ -82,13 +82,12 @@ pub fn lend(state: &mut EngineState, keys: Args<'_>) -> (usize, Writer) {
 
 /// Returns the mutations that create small stand-ins for the values of `keys`. Each has the expiry
 /// time of the original, and is a list or set if that is. A set has `member` if the original does.
-pub fn outline(state: &mut EngineState, keys: Args<'_>, member: &[u8]) -> Writer {
-    let mut ctx = state.ctx(0);
+pub fn outline(ctx: &mut Ctx<'_>, keys: Args<'_>, member: &[u8]) -> Writer {
     let mut outlines = Writer::default();
-    let db = 0;
+    let db = ctx.db;
 
     for key in keys {
-        delete_if_expired(&mut ctx, key);
+        delete_if_expired(ctx, key);
         let Some(stored) = ctx.ks.key(db, key) else {
             continue;
         };
@@ -130,30 +129,31 @@ pub fn outline(state: &mut EngineState, keys: Args<'_>, member: &[u8]) -> Writer
 
 /// A lookup alone deletes only some fields of a hash whose fields have all expired.
 fn delete_if_expired(ctx: &mut Ctx<'_>, key: &[u8]) {
-    if ctx.locate(key).is_none() && ctx.ks.key(0, key).is_some() {
-        ctx.expire_now(0, key);
+    if ctx.locate(key).is_none() && ctx.ks.key(ctx.db, key).is_some() {
+        ctx.expire_now(ctx.db, key);
     }
 }
 
-/// Appends the mutations that create `name` with the value of `key`, and adds to `weight`. Fails
-/// once that is too much.
+/// Appends the mutations that create `destination` with the value of `key`, and adds to `weight`.
+/// Fails once that is too much.
 fn put_value(
     keyspace: &Keyspace,
-    (key, name): (&[u8], &[u8]),
+    (db, key): (u32, &[u8]),
+    destination: (u32, &[u8]),
     offset: ClockOffset,
     weight: &mut usize,
     out: &mut Writer,
 ) -> Result<(), CommandError> {
-    let Some(stored) = keyspace.key(0, key) else {
+    let Some(stored) = keyspace.key(db, key) else {
         return Ok(());
     };
     let mut by_elements = *weight;
-    *weight += weight_of(keyspace, key);
+    *weight += weight_of(keyspace, db, key);
     check_weight(*weight)?;
 
     stored.with_entry(|entry| {
         build(
-            (0, name),
+            destination,
             entry.value(),
             entry.expire_at(),
             &mut |mutation| {
@@ -175,13 +175,18 @@ fn check_weight(weight: usize) -> Result<(), CommandError> {
 
 /// Creates the borrowed `values`, within a tentative run. The rest of the borrowed `keys` become
 /// absent, although a move of slots may have left copies of them here.
-pub fn install(state: &mut EngineState, keys: Args<'_>, values: &[u8]) -> Result<(), CommandError> {
-    let mut ctx = state.ctx(0);
+pub fn install(
+    state: &mut EngineState,
+    db: u32,
+    keys: Args<'_>,
+    values: &[u8],
+) -> Result<(), CommandError> {
+    let mut ctx = state.ctx(db);
     // These changes are always undone, so a standby region can make them for a read.
     ctx.standby = false;
     for key in keys {
-        if ctx.ks.key(0, key).is_some() {
-            ctx.mutate(Mutation::Del { db: 0, key })?;
+        if ctx.ks.key(db, key).is_some() {
+            ctx.mutate(Mutation::Del { db, key })?;
         }
     }
 
@@ -196,7 +201,8 @@ pub fn install(state: &mut EngineState, keys: Args<'_>, values: &[u8]) -> Result
 /// as the value that it produces, because the target lacks the other key. The move starts again if
 /// that value is too large.
 pub(crate) fn transfer(ctx: &mut Ctx<'_>, mutation: Mutation<'_>) -> Result<(), CommandError> {
-    let (Mutation::Rename { db, key, to, .. } | Mutation::Copy { db, key, to, .. }) = mutation
+    let (Mutation::Rename { db, key, to_db, to } | Mutation::Copy { db, key, to_db, to }) =
+        mutation
     else {
         return ctx.mutate(mutation);
     };
@@ -210,7 +216,8 @@ pub(crate) fn transfer(ctx: &mut Ctx<'_>, mutation: Mutation<'_>) -> Result<(), 
     let mut value = Writer::default();
     if put_value(
         ctx.ks,
-        (key, to),
+        (db, key),
+        (to_db, to),
         ClockOffset::default(),
         &mut 0,
         &mut value,
@@ -220,8 +227,8 @@ pub(crate) fn transfer(ctx: &mut Ctx<'_>, mutation: Mutation<'_>) -> Result<(), 
         return ctx.mutate(mutation);
     }
 
-    if ctx.ks.key(db, to).is_some() {
-        ctx.mutate(Mutation::Del { db, key: to })?;
+    if ctx.ks.key(to_db, to).is_some() {
+        ctx.mutate(Mutation::Del { db: to_db, key: to })?;
         // The replacement counts as a new key.
         ctx.deleted = None;
     }
@@ -237,10 +244,11 @@ pub(crate) fn transfer(ctx: &mut Ctx<'_>, mutation: Mutation<'_>) -> Result<(), 
 /// Visits the keys that the patterns of a SORT request form, until `visit` fails.
 pub fn visit_pattern_keys(
     state: &mut EngineState,
+    db: u32,
     args: Args<'_>,
     visit: impl FnMut(&[u8]) -> Result<(), CommandError>,
 ) -> Result<(), CommandError> {
-    sort::visit_pattern_keys(&mut state.ctx(0), args, visit)
+    sort::visit_pattern_keys(&mut state.ctx(db), args, visit)
 }
 
 /// The changes of a command that concern one shard.
@@ -274,7 +282,7 @@ pub fn divide(
             continue;
         };
         let source = &mut shares.entry(owner(key)).or_default().mutations;
-        let Some(to) = foreign_destination(own, mutation) else {
+        let Some((to_db, to)) = foreign_destination(own, mutation) else {
             mutation.append_to(source);
             if must_replay {
                 ctx.mutate(mutation)?;
@@ -286,13 +294,14 @@ pub fn divide(
             Mutation::Del { db, key }.append_to(source);
         }
         let target = &mut shares.entry(owner(to)).or_default().mutations;
-        if ctx.ks.key(db, to).is_some() {
-            Mutation::Del { db, key: to }.append_to(target);
+        if ctx.ks.key(to_db, to).is_some() {
+            Mutation::Del { db: to_db, key: to }.append_to(target);
         }
         ctx.mutate(mutation)?;
         put_value(
             ctx.ks,
-            (to, to),
+            (to_db, to),
+            (to_db, to),
             ClockOffset::default(),
             &mut weight,
             target,
@@ -310,11 +319,13 @@ pub fn divide(
 }
 
 /// The key to which a mutation renames or copies a value, if it is not on that value's shard.
-fn foreign_destination<'a>(own: &Ownership, mutation: Mutation<'a>) -> Option<&'a [u8]> {
-    let (Mutation::Rename { key, to, .. } | Mutation::Copy { key, to, .. }) = mutation else {
+fn foreign_destination<'a>(own: &Ownership, mutation: Mutation<'a>) -> Option<(u32, &'a [u8])> {
+    let (Mutation::Rename { key, to_db, to, .. } | Mutation::Copy { key, to_db, to, .. }) =
+        mutation
+    else {
         return None;
     };
-    (own.map.owner(slot::of(key)) != own.map.owner(slot::of(to))).then_some(to)
+    (own.map.owner(slot::of(key)) != own.map.owner(slot::of(to))).then_some((to_db, to))
 }
 
 impl Share {
@@ -362,10 +373,14 @@ impl Share {
         put_bytes(&mut out, mutations.bytes());
         for event in &self.events {
             if let Event::Keyspace {
-                class, event, key, ..
+                class,
+                event,
+                db,
+                key,
             } = event
             {
-                put_u64(&mut out, u64::from(*class));
+                // Database 0 thus adds nothing to the encoding of release 0.5.0.
+                put_u64(&mut out, u64::from(*db) << u32::BITS | u64::from(*class));
                 put_bytes(&mut out, event.as_bytes());
                 put_bytes(&mut out, key);
             }
@@ -383,10 +398,11 @@ impl Share {
         }
 
         while !rest.is_empty() {
+            let db_and_class = get_u64(rest).ok()?;
             share.events.push(Event::Keyspace {
-                class: get_u64(rest).ok()?.try_into().ok()?,
+                class: db_and_class as u32,
                 event: intern(get_bytes(rest).ok()?)?,
-                db: 0,
+                db: (db_and_class >> u32::BITS) as u32,
                 key: Bytes::copy_from_slice(get_bytes(rest).ok()?),
             });
         }

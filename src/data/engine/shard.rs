@@ -9,11 +9,11 @@ use bytes::Bytes;
 
 use pontoon_keyspace::evict::Policy;
 use pontoon_keyspace::locks::Locks;
-use pontoon_keyspace::mutation::Mutation;
+use pontoon_keyspace::mutation::{Mutation, version};
 use pontoon_keyspace::shard::{self, Hidden, Ownership, Phase};
 use pontoon_keyspace::system::Table;
 use pontoon_keyspace::transactions::keys_of;
-use pontoon_keyspace::{Keys, Mutate, SystemTables, evict};
+use pontoon_keyspace::{KeyRef, Keys, Keyspace, Mutate, SystemTables, evict};
 
 use crate::EngineState;
 pub use crate::command::generic::dump::build_stream;
@@ -32,6 +32,67 @@ const SWEEP_STEP: usize = 64;
 
 pub const MOVING: CommandError =
     CommandError::new("TRYAGAIN the slot is being moved to another shard");
+
+pub const OTHER_DATABASE: CommandError = CommandError::new(
+    "ERR a service with shards has only database 0 until all shards have cluster version 6; \
+     upgrade all nodes, or run SELECT 0",
+);
+
+/// Fails if clients may not use database `db` yet.
+#[inline]
+pub fn check_database(keyspace: &Keyspace, db: u32) -> Result<(), CommandError> {
+    if db == 0 || shard::has_databases(&keyspace.system) {
+        Ok(())
+    } else {
+        Err(OTHER_DATABASE)
+    }
+}
+
+/// Records that all shards have this cluster `version`, unless that is known or unlocks nothing.
+pub fn raise_service_version(state: &mut EngineState, version: u32) -> Result<(), CommandError> {
+    if !is_new_service_version(state, version) {
+        return Ok(());
+    }
+
+    let entry = version::entry(version);
+    put(
+        &mut state.ctx(0),
+        Table::Shard,
+        shard::SERVICE_VERSION,
+        entry.as_bytes(),
+    )?;
+    state.end_deferral();
+    state.force_proposal();
+    Ok(())
+}
+
+/// Whether [`raise_service_version`] would record `version`.
+pub fn is_new_service_version(state: &EngineState, version: u32) -> bool {
+    version >= version::SHARDED_DATABASES && version > shard::service_version(&state.ks.system)
+}
+
+/// Like [`Keys::scan_while`], for one database after another. A position has the database in its
+/// upper half, and one call stays within that database.
+pub fn scan_databases(
+    keyspace: &Keyspace,
+    position: u64,
+    visit: impl FnMut(KeyRef<'_>) -> bool,
+) -> u64 {
+    let db = database_at(position);
+    let cursor = keyspace.scan_while(db, position & u64::from(u32::MAX), visit);
+    if cursor != 0 {
+        return u64::from(db) << u32::BITS | cursor;
+    }
+
+    let mut later = (db..keyspace.databases()).skip(1);
+    let next = later.find(|db| keyspace.db_size(*db).keys > 0);
+    u64::from(next.unwrap_or(0)) << u32::BITS
+}
+
+/// The database that [`scan_databases`] visits from this position.
+pub fn database_at(position: u64) -> u32 {
+    (position >> u32::BITS) as u32
+}
 
 /// The log entries that this primary has committed since a move of slots last asked.
 #[derive(Default)]
@@ -93,7 +154,7 @@ pub fn defers_eviction(state: &EngineState) -> bool {
         Phase::Importing | Phase::Copied => !(own.map.may_evict && evicts_all_keys(state)),
         _ => own.has_leftovers,
     });
-    can_yield && Hidden::of(&state.ks.system).keys > 0
+    can_yield && Hidden::of(&state.ks.system).total() > 0
 }
 
 /// Whether the data, with the hidden keys, exceeds the size at which keys are evicted.
@@ -102,9 +163,9 @@ pub fn is_overfull(state: &mut EngineState) -> bool {
     state.settings.maxmemory != 0 && state.charged(max) > max
 }
 
-/// Aborts an import, whose keys a flush is about to delete. Fails if it is too late for that, or
-/// if a key is locked.
-pub(crate) fn before_flush(ctx: &mut Ctx<'_>) -> Result<(), CommandError> {
+/// Aborts an import, whose keys in database `db` a flush is about to delete. Fails if it is too
+/// late for that, or if a key is locked.
+pub(crate) fn before_flush(ctx: &mut Ctx<'_>, db: u32) -> Result<(), CommandError> {
     if !Locks::of(ctx.ks).is_empty() {
         return Err(LOCKED);
     }
@@ -116,13 +177,22 @@ pub(crate) fn before_flush(ctx: &mut Ctx<'_>) -> Result<(), CommandError> {
         return Err(MOVING);
     }
 
+    // Hidden keys in the other databases become leftovers.
     let emptied = Ownership {
         phase: Phase::Idle,
-        has_leftovers: false,
+        has_leftovers: ctx.ks.len() > ctx.ks.db_size(db).keys,
         ..Ownership::clone(own)
     };
-    put(ctx, Table::Shard, shard::NAME, &emptied.encode())?;
-    put_hidden(ctx, Hidden::default())
+    if emptied != **own {
+        put(ctx, Table::Shard, shard::NAME, &emptied.encode())?;
+    }
+
+    let mut hidden = Hidden::default();
+    if emptied.has_leftovers {
+        hidden = Hidden::of(&ctx.ks.system);
+        hidden.set(db, 0);
+    }
+    put_hidden(ctx, hidden)
 }
 
 fn put(ctx: &mut Ctx<'_>, table: Table, name: &[u8], value: &[u8]) -> Result<(), CommandError> {
@@ -202,28 +272,34 @@ pub fn mutate_hidden(state: &mut EngineState, mutation: &Mutation<'_>) -> Result
     Ok(())
 }
 
-/// Deletes the hidden keys among the next few from the scan position `cursor`. Returns the next
-/// position, or 0 at the end.
+/// Deletes the hidden keys among the next few from the position `cursor` of [`scan_databases`].
+/// Returns the next position, or 0 at the end.
 pub fn delete_leftovers(state: &mut EngineState, mut cursor: u64) -> Result<u64, CommandError> {
     let mut slice = Slice::start(state, SWEEP_SLICE);
-    let mut keys = Hidden::of(&state.ks.system).keys;
+    let mut hidden = Hidden::of(&state.ks.system);
+    hidden.chunks = 0;
+
     loop {
+        let db = database_at(cursor);
         let mut leftovers = Vec::new();
-        cursor = state.ks.scan(0, cursor, SWEEP_STEP, |key| {
+        let mut seen = 0;
+        cursor = scan_databases(&state.ks, cursor, |key| {
             if shard::is_hidden(&state.ks, key.name()) {
                 leftovers.push(key.name().to_vec());
             }
+            seen += 1;
+            seen < SWEEP_STEP
         });
 
         for key in &leftovers {
-            mutate_hidden(state, &Mutation::Del { db: 0, key })?;
+            mutate_hidden(state, &Mutation::Del { db, key })?;
         }
-        keys = keys.saturating_sub(leftovers.len() as u64);
+        hidden.set(db, hidden.count(db).saturating_sub(leftovers.len() as u64));
         if cursor == 0 || !slice.spend(SWEEP_STEP) {
             break;
         }
     }
 
-    set_hidden(state, Hidden { keys, chunks: 0 })?;
+    set_hidden(state, hidden)?;
     Ok(cursor)
 }

@@ -1,4 +1,4 @@
-//! The keys of database 0 that transactions across shards have locked.
+//! The keys that transactions across shards have locked. A lock covers a name in all databases.
 //!
 //! A primary locks keys for its parts of transactions. Every node also marks the keys that the
 //! stored intents will change, so that a standby does not serve their old values. A standby
@@ -345,7 +345,8 @@ pub fn conflicts_at(keyspace: &Keyspace, key: &[u8], mode: Mode, now_ms: u64) ->
     }
 
     let is_due = || {
-        keyspace.key(0, key).is_some_and(|stored| {
+        let mut namesakes = (0..keyspace.databases()).filter_map(|db| keyspace.key(db, key));
+        namesakes.any(|stored| {
             let first_field = stored.earliest_field_expiry().unwrap_or(0);
             keyspace.is_past(stored.expire_at(), now_ms) || keyspace.is_past(first_field, now_ms)
         })

@@ -7,6 +7,7 @@
 
 mod map;
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use xxhash_rust::xxh3::xxh3_64;
@@ -19,6 +20,7 @@ pub use self::map::{Move, SlotMap};
 use crate::clock_offset::ClockOffset;
 use crate::locks::Locks;
 use crate::mutation::codec::{get_u64, put_u64};
+use crate::mutation::version;
 use crate::system::Table;
 use crate::tiering::{Summary, Tier, ValueKind};
 use crate::value::STR_ROW_MAX;
@@ -29,6 +31,8 @@ pub const NAME: &[u8] = b"shard";
 /// The name of the [`Hidden`] entry. It is in [`Table::Source`], because every reply waits for a
 /// change of any other table.
 pub const HIDDEN: &[u8] = b"hidden-keys";
+/// The name of the [`service_version`] in [`Table::Shard`].
+pub const SERVICE_VERSION: &[u8] = b"service-version";
 /// The epoch of the first map of a service that is created with shards.
 pub const FIRST_EPOCH: u64 = 1;
 
@@ -179,28 +183,73 @@ impl Ownership {
     }
 }
 
-/// The count of hidden keys, and how much of an import has arrived.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+/// A cluster version that all shards of the service are known to have. It is recorded from version
+/// 6 on, and is 0 until then.
+#[inline]
+pub fn service_version(system: &System) -> u32 {
+    system.service_version
+}
+
+/// Whether clients may use other databases than 0.
+#[inline]
+pub fn has_databases(system: &System) -> bool {
+    Ownership::of(system).is_none() || service_version(system) >= version::SHARDED_DATABASES
+}
+
+/// The counts of hidden keys, and how much of an import has arrived.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Hidden {
-    pub keys: u64,
+    /// The count for each database that has hidden keys.
+    keys: BTreeMap<u32, u64>,
     pub chunks: u64,
 }
 
 impl Hidden {
     pub fn of(system: &System) -> Hidden {
         let entry = system.table(Table::Source).get(HIDDEN);
-        let fields = entry
-            .iter()
-            .flat_map(|entry| entry.split(|byte| *byte == b' '));
-        let mut numbers = fields.filter_map(parse_u64);
-        Hidden {
-            keys: numbers.next().unwrap_or(0),
-            chunks: numbers.next().unwrap_or(0),
-        }
+        entry.map(|entry| Hidden::decode(entry)).unwrap_or_default()
     }
 
-    pub fn encode(self) -> String {
-        format!("{} {}", self.keys, self.chunks)
+    pub fn decode(entry: &[u8]) -> Hidden {
+        let mut numbers = entry.split(|byte| *byte == b' ').filter_map(parse_u64);
+        let mut hidden = Hidden::default();
+        hidden.set(0, numbers.next().unwrap_or(0));
+        hidden.chunks = numbers.next().unwrap_or(0);
+
+        while let Some((db, keys)) = numbers.next().zip(numbers.next()) {
+            hidden.set(db as u32, keys);
+        }
+        hidden
+    }
+
+    /// The other databases come last, so that release 0.5.0 can read an entry without them.
+    pub fn encode(&self) -> String {
+        let mut entry = format!("{} {}", self.count(0), self.chunks);
+        for (db, keys) in self.keys.range(1..) {
+            entry += &format!(" {db} {keys}");
+        }
+        entry
+    }
+
+    pub fn count(&self, db: u32) -> u64 {
+        self.keys.get(&db).copied().unwrap_or(0)
+    }
+
+    pub fn total(&self) -> u64 {
+        self.keys.values().sum()
+    }
+
+    pub fn set(&mut self, db: u32, count: u64) {
+        match count {
+            0 => self.keys.remove(&db),
+            _ => self.keys.insert(db, count),
+        };
+    }
+
+    /// The number of a database's keys that are not hidden.
+    pub fn visible_keys(&self, keyspace: &Keyspace, db: u32) -> usize {
+        let keys = keyspace.db_size(db).keys;
+        keys.saturating_sub(self.count(db) as usize)
     }
 }
 
@@ -224,10 +273,9 @@ pub fn is_protected(keyspace: &Keyspace, key: &[u8]) -> bool {
         || Locks::of(keyspace).contains(key) && !fault_injection::is("locked-key-expires")
 }
 
-/// The number of a database's keys that are not hidden.
-pub fn visible_keys(keyspace: &Keyspace, db: u32) -> usize {
-    let keys = keyspace.db_size(db).keys;
-    keys.saturating_sub(Hidden::of(&keyspace.system).keys as usize)
+/// The number of keys in all databases that are not hidden.
+pub fn visible_keys(keyspace: &Keyspace) -> u64 {
+    (keyspace.len() as u64).saturating_sub(Hidden::of(&keyspace.system).total())
 }
 
 /// Estimates the part of [`KeyRef::bytes`] that cannot leave the memory of a tiered target.

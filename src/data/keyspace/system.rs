@@ -84,6 +84,8 @@ pub struct System {
     pub(crate) has_tiered_rows: bool,
     /// The shard's slots, cached from their table entry.
     pub(crate) ownership: Option<Arc<Ownership>>,
+    /// See [`shard::service_version`].
+    pub(crate) service_version: u32,
     /// The rows of a pair of regions, cached from their tables.
     pub(crate) pairing: Option<Box<Pairing>>,
     pub(crate) following: Option<Box<Following>>,
@@ -190,6 +192,7 @@ impl System {
             (Table::Source, ASYNC_MARKER),
             (Table::Storage, LAYOUT_ENTRY),
             (Table::Shard, shard::NAME),
+            (Table::Shard, shard::SERVICE_VERSION),
             (Table::Source, shard::HIDDEN),
             (Table::Pairing, region::NAME),
         ] {
@@ -239,6 +242,8 @@ impl System {
             self.clock_offset = value.as_deref().map(ClockOffset::parse);
         } else if table == Table::Storage as u8 && name == LAYOUT_ENTRY {
             self.has_tiered_rows = value.is_some();
+        } else if table == Table::Shard as u8 && name == shard::SERVICE_VERSION {
+            self.service_version = value.as_deref().map_or(0, version::of_entry);
         } else if table == Table::Shard as u8 && name == shard::NAME {
             self.ownership = value.as_deref().map(Ownership::decode).map(Arc::new);
         } else if table == Table::Intents as u8 || table == Table::Decisions as u8 {

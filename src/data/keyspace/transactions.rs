@@ -187,15 +187,18 @@ pub fn dependencies(system: &System) -> impl Iterator<Item = (u16, Stamp)> {
 
 /// Returns the keys that a mutation needs or changes.
 pub fn keys_of<'a>(mutation: &Mutation<'a>) -> impl Iterator<Item = &'a [u8]> + use<'a> {
+    qualified_keys_of(mutation).map(|(_, key)| key)
+}
+
+/// Like [`keys_of`], with the database of each key.
+pub fn qualified_keys_of<'a>(
+    mutation: &Mutation<'a>,
+) -> impl Iterator<Item = (u32, &'a [u8])> + use<'a> {
     let destination = match *mutation {
-        Mutation::Rename { to, .. } | Mutation::Copy { to, .. } => Some(to),
+        Mutation::Rename { to_db, to, .. } | Mutation::Copy { to_db, to, .. } => Some((to_db, to)),
         _ => None,
     };
-    mutation
-        .key()
-        .map(|(_, key)| key)
-        .into_iter()
-        .chain(destination)
+    mutation.key().into_iter().chain(destination)
 }
 
 /// Delays the expiry times in all intents, as [`Keyspace::shift_expiry`] does for the keys.

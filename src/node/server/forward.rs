@@ -340,6 +340,7 @@ pub(crate) fn routed_opening(
     session: &Session,
     proto: Proto,
     tracking: Option<Options>,
+    db: u32,
     origin: u16,
     version: u64,
 ) -> Vec<u8> {
@@ -350,6 +351,7 @@ pub(crate) fn routed_opening(
         laddr: client.laddr.clone(),
         authenticated: session.login.authenticated,
         user: session.login.identity.user().to_vec(),
+        db,
         resp3: proto == Proto::Resp3,
         name: client.about.lock().name.clone(),
         no_touch: session.no_touch,

@@ -32,7 +32,7 @@ use pontoon_engine::ext::EngineExt;
 use pontoon_engine::lock_times::{self, Holds};
 use pontoon_engine::{EngineState, Guard, Role, indexes, region, tiering, transactions};
 use pontoon_keyspace::evict::{self, Estimate};
-use pontoon_keyspace::shard::Hidden;
+use pontoon_keyspace::shard::visible_keys;
 use pontoon_net::{http, tls};
 
 use super::{RaftStats, Server, dispatch};
@@ -217,7 +217,7 @@ impl DataSet {
     fn of(core: &EngineState) -> DataSet {
         let indexes = indexes::status(core);
         DataSet {
-            keys: (core.ks.len() as u64).saturating_sub(Hidden::of(&core.ks.system).keys),
+            keys: visible_keys(&core.ks),
             bytes: core.ks.bytes() + indexes.bytes,
             maxmemory: core.settings.maxmemory,
             expired: core.stats.expired,

@@ -5,6 +5,7 @@
 //! - `coordinator` runs the requests that need several shards at once.
 //! - `listing` lets transactions and scripts use KEYS and its relatives.
 //! - `maps` spreads the slot map, and `moves` changes it.
+//! - `versions` finds the cluster version that all shards have.
 //! - `rules` keeps users and settings equal on all shards, and `messages` relays PUBLISH.
 //! - `feed` spreads the numbers of subscribers, and redirected cache invalidations.
 //! - `waits` blocks a client on the keys of several shards.
@@ -43,6 +44,7 @@ mod status;
 pub(crate) mod survey;
 #[cfg(test)]
 mod tests;
+mod versions;
 pub(crate) mod waits;
 
 use std::path::PathBuf;
@@ -188,6 +190,7 @@ pub fn spawn_tasks(server: &Server) {
     tokio::spawn(shards.clone().follow_directory());
     tokio::spawn(shards.clone().run_moves());
     tokio::spawn(shards.clone().recover_transactions());
+    tokio::spawn(shards.clone().follow_versions());
     if shards.number > 0 {
         tokio::spawn(shards.clone().manage_guests());
     }
@@ -196,7 +199,7 @@ pub fn spawn_tasks(server: &Server) {
     }
 }
 
-/// Whether requests must stay within one hash slot, and in database 0.
+/// Whether requests must stay within one hash slot.
 #[inline]
 pub(crate) fn has_slots(server: &Server, core: &EngineState) -> bool {
     server.live.redirects() || Ownership::of(&core.ks.system).is_some()

@@ -131,8 +131,6 @@ def test_a_conversion_reports_what_would_fail(launch):
         report = wait_for("a refusal", lambda: refusal(service, 2, "--check", "--observe", 1))
     assert "times EVAL" in report and "EXISTS" not in report and "--force" in report
 
-    service.client(db=1).set("key", 1)
-    assert "database 1" in refusal(service, 2)
     client.flushall()
     client.execute_command("FT.CREATE", "index", "SCHEMA", "name", "TEXT")
     assert "index" in refusal(service, 2)

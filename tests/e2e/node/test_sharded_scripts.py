@@ -302,3 +302,12 @@ def test_transactions_need_no_permission_for_unwatch(service, client):
                 connection.call(*request)
             connection.call("INCR", FAR)
             assert connection.call("EXEC") == [f":{number + 1}"]
+
+
+def test_a_script_can_select_another_database(service, client):
+    script = """redis.call('set', KEYS[1], 'first') redis.call('select', 1)
+        redis.call('mset', KEYS[1], 'second', KEYS[2], 'second')
+        return redis.call('keys', '*')"""
+    listed, after = client.pipeline().eval(script, 2, NEAR, FAR).get(NEAR).execute()
+    assert len(listed) == 2 and after == b"first"
+    assert service.client(db=1).mget(NEAR, FAR) == [b"second"] * 2

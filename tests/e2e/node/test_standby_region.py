@@ -85,7 +85,6 @@ def test_a_standby_has_the_data_users_and_settings_and_refuses_writes(new_cluste
 
     assert "already has a standby" in refusal("invite", east, "--standby=a:1", "--out=unused")
     assert "is the source" in refusal("resync", east, "--yes")
-    assert "database 3 has keys" in refusal("reshard", east, 2, "--observe", 0)
     assert "nothing was deleted" in refusal("delete", east, "--yes", "--accept-loss")
 
 

@@ -13,6 +13,7 @@ mod tests;
 
 use super::table::Command;
 pub use dump::{build, used};
+pub use rename::destination_database;
 
 pub(crate) const COMMANDS: &[Command] = &[
     rename::COPY,

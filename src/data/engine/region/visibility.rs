@@ -23,7 +23,7 @@ use pontoon_keyspace::mutation::codec::Reader;
 use pontoon_keyspace::region::Following;
 use pontoon_keyspace::shard::Ownership;
 use pontoon_keyspace::system::Table;
-use pontoon_keyspace::transactions::{Intent, Ticket, keys_of};
+use pontoon_keyspace::transactions::{Intent, Ticket, keys_of, qualified_keys_of};
 
 use super::mirror::{Batch, table_of};
 use super::{held, is_standby};
@@ -193,11 +193,10 @@ fn notify_watchers(state: &mut EngineState, ticket: Ticket) {
         return;
     };
 
-    for (key, mode) in intent.locks {
-        if mode == Mode::Exclusive {
-            state.tracking.touch(key, 0, 0);
-            state.watches.touch(0, key, State::Present);
-        }
+    let mutations = Reader::new(intent.mutations).flatten();
+    for (db, key) in mutations.flat_map(|mutation| qualified_keys_of(&mutation)) {
+        state.tracking.touch(key, 0, 0);
+        state.watches.touch(db, key, State::Present);
     }
 }
 

@@ -40,10 +40,10 @@ pub struct NamedKey<'a> {
 }
 
 impl<'a> NamedKey<'a> {
-    /// A key of database 0 whose value is needed.
-    pub fn with_value(name: &'a [u8]) -> NamedKey<'a> {
+    /// A key whose value is needed.
+    pub fn with_value(db: u32, name: &'a [u8]) -> NamedKey<'a> {
         NamedKey {
-            db: 0,
+            db,
             name,
             needs_value: true,
         }

@@ -78,7 +78,7 @@ pub(super) struct Queue {
     /// Pairs of a line and a place.
     lines: BTreeSet<(u64, u64)>,
     /// The keys that are ready for blocked clients, each with the first that a lock has held back.
-    deferred: BTreeMap<Box<[u8]>, u64>,
+    deferred: BTreeMap<(u32, Box<[u8]>), u64>,
     unavailable: Vec<u16>,
 }
 
@@ -250,8 +250,8 @@ pub(crate) fn wake_all(state: &mut EngineState) {
 /// Serves the blocked clients, and wakes the waiters, after `keys` were unlocked.
 pub(super) fn after_unlock(state: &mut EngineState, keys: &KeySet) {
     let deferred = std::mem::take(&mut state.transactions.queue.deferred);
-    for key in deferred.keys() {
-        state.blocking.touch(0, key);
+    for (db, key) in deferred.keys() {
+        state.blocking.touch(*db, key);
     }
     state.serve_blocked();
 
@@ -293,7 +293,11 @@ pub(crate) fn after_unlock_of_all(state: &mut EngineState) {
 /// Whether a lock keeps a blocked client from being served from the key `ready`. It is tried again
 /// at the next unlock, and has a place in the queue meanwhile.
 #[cold]
-pub(crate) fn defers_blocked(state: &mut EngineState, client: u64, ready: &[u8]) -> bool {
+pub(crate) fn defers_blocked(
+    state: &mut EngineState,
+    client: u64,
+    ready: &blocking::ReadyKey,
+) -> bool {
     let Some(waiter) = blocking::get(&state.blocking, client) else {
         return false;
     };
@@ -314,7 +318,7 @@ pub(crate) fn defers_blocked(state: &mut EngineState, client: u64, ready: &[u8])
         .transactions
         .queue
         .deferred
-        .entry(ready.into())
+        .entry((ready.db(), ready.key().into()))
         .or_insert(client)
         == client
     {

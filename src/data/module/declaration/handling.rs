@@ -32,8 +32,8 @@ pub enum Routing {
     /// only the expiry time, whether it is a list or set, and whether that set has the command's
     /// last argument.
     Slot,
-    /// Like `Slot`, unless the function returns an error because the request reaches beyond
-    /// database 0. This applies to all clients, and also in redirect mode without shards.
+    /// Like `Slot`, unless the function returns an error because the shards could not run
+    /// the request at one moment. This also applies in redirect mode without shards.
     SlotUnless(fn(Args<'_>) -> Option<&'static str>),
     /// Like `Slot`, but it also reads the keys that its patterns form. The function returns the
     /// error for a cluster client if those may be in other slots.

@@ -10,7 +10,7 @@ use pontoon_engine::{EngineState, Role, indexes, tiering};
 use pontoon_keyspace::SystemTables;
 use pontoon_keyspace::evict::Policy;
 use pontoon_keyspace::mutation::version;
-use pontoon_keyspace::shard::Hidden;
+use pontoon_keyspace::shard::visible_keys;
 use pontoon_proto::{Member as MemberInfo, StatusReply};
 
 use super::Service;
@@ -37,7 +37,7 @@ impl Service {
             .map(|core| EngineStatus {
                 role: core.role,
                 epoch: core.sequence.epoch,
-                keys: (core.ks.len() as u64).saturating_sub(Hidden::of(&core.ks.system).keys),
+                keys: visible_keys(&core.ks),
                 bytes: used_bytes(&core),
                 expired_before: core.expired_before,
                 refuses_at: match core.settings.eviction.policy {

@@ -318,17 +318,17 @@ fn slot_of_number(n: i64, error: CommandError) -> Result<u16, CommandError> {
     }
 }
 
-/// Returns up to `max` keys of a hash slot. This scans every key, because there is no index by
-/// slot.
+/// Returns up to `max` keys of a hash slot in the selected database. This scans every key, because
+/// there is no index by slot.
 fn keys_in_slot(exec: &mut Exec<'_>, slot: u16, max: usize) -> Vec<Vec<u8>> {
-    let mut ctx = exec.core.ctx(0);
+    let mut ctx = exec.core.ctx(exec.session.db);
     ctx.look_at_all();
     let now = ctx.now;
     let wait = ctx.wait;
 
     let keys = ctx
         .ks
-        .keys(0)
+        .keys(ctx.db)
         .filter(|e| !e.expired(now) && slot::of(e.name()) == slot && !is_hidden(ctx.ks, e.name()))
         .map(|e| e.name().to_vec())
         .take(max)

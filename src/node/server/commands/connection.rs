@@ -4,9 +4,10 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use bytes::Bytes;
 
-use pontoon_engine::Role;
 use pontoon_engine::command::args::{int_between, is};
 use pontoon_engine::command::{Args, CommandError, Cursor, quoted};
+use pontoon_engine::shard::check_database;
+use pontoon_engine::{EngineState, Role};
 use pontoon_login::token;
 use pontoon_resp::{Proto, ReplyBuffer};
 
@@ -273,23 +274,22 @@ fn echo(_: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), C
 }
 
 fn select(exec: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
-    let db = int_between(args[1], i32::MIN.into(), i32::MAX.into())?;
-    if shards::has_slots(exec.server, exec.core) && db != 0 {
-        return Err(CommandError::new(
-            "ERR SELECT is not allowed in cluster mode",
-        ));
-    }
-
-    let exists = |db: &u32| *db < exec.core.ks.selectable();
-    exec.session.db = match u32::try_from(db).ok().filter(exists) {
-        Some(db) => db,
-        // While the node is loading, the index may still turn out to be valid: the number of
-        // databases is a setting that is loaded with the data.
-        None if exec.core.role == Role::Loading => return Err(CommandError::LOADING),
-        None => return Err(CommandError::DB_INDEX),
-    };
+    exec.session.db = selected_database(exec.core, args[1])?;
     out.ok();
     Ok(())
+}
+
+/// Returns the database that SELECT chooses with the argument `index`.
+pub(crate) fn selected_database(core: &EngineState, index: &[u8]) -> Result<u32, CommandError> {
+    let db = int_between(index, i32::MIN.into(), i32::MAX.into())?;
+    let exists = |db: &u32| *db < core.ks.selectable();
+    match u32::try_from(db).ok().filter(exists) {
+        Some(db) => check_database(&core.ks, db).map(|()| db),
+        // While the node is loading, the index may still turn out to be valid: the number of
+        // databases is a setting that is loaded with the data.
+        None if core.role == Role::Loading => Err(CommandError::LOADING),
+        None => Err(CommandError::DB_INDEX),
+    }
 }
 
 fn quit(exec: &mut Exec<'_>, _: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {

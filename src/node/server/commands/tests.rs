@@ -584,20 +584,17 @@ fn the_cluster_is_one_shard_or_none() {
             "-CROSSSLOT Keys in request don't hash to the same slot",
         ),
         ("get a", "nil"),
-        // Cluster clients could not reach keys in other databases.
-        ("move a 1", "-ERR MOVE is not allowed in cluster mode"),
+        // As in Valkey 9, cluster clients can use all databases, but cannot swap them.
+        ("move a 1", "0"),
         ("swapdb 0 1", "-ERR SWAPDB is not allowed in cluster mode"),
         (
-            "eval \"return redis.pcall('move', KEYS[1], 1)\" 1 a",
-            "-ERR MOVE is not allowed in cluster mode",
+            "eval \"return redis.pcall('swapdb', 0, 1)\" 0",
+            "-ERR SWAPDB is not allowed in cluster mode",
         ),
         ("multi", "OK"),
         ("swapdb 0 1", "QUEUED"),
         ("exec", "[-ERR SWAPDB is not allowed in cluster mode]"),
-        (
-            "copy {a}1 {a}2 db 1",
-            "-ERR Copying to another database is not allowed in cluster mode",
-        ),
+        ("copy {a}1 {a}2 db 1", "0"),
         ("copy {a}1 {a}2 db 0", "0"),
     ]);
 

@@ -120,7 +120,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
 
         let had_procedure = router.has_procedure();
         let is_pushing = !self.pushing.is_empty();
-        let has_replies = router.collect(&self.session, &mut self.replies, is_pushing, cx);
+        let has_replies = router.collect(&mut self.session, &mut self.replies, is_pushing, cx);
         let client = &self.session.client;
         client
             .is_blocked_elsewhere

@@ -18,7 +18,7 @@ use pontoon_engine::transactions::queue::Purpose;
 use pontoon_engine::transactions::{self, LOCKED, LOST, Receipt};
 use pontoon_engine::{EngineState, Role, clock};
 use pontoon_keyspace::SystemTables;
-use pontoon_keyspace::locks::{KeySet, Mode};
+use pontoon_keyspace::locks::KeySet;
 use pontoon_keyspace::mutation::version;
 use pontoon_keyspace::shard::{Ownership, Phase};
 use pontoon_keyspace::transactions::{Stamp, Ticket};
@@ -234,18 +234,26 @@ impl Request<'_> {
         let new_keys = part.claim(self.core, &keys);
         self.await_keys(&new_keys, purpose, limit)?;
 
-        *wait = part.look_up(self.core, &keys);
+        let named = step.qualified_keys(self.session);
+        *wait = part.look_up(self.core, &named);
         if step.checks_watch && transaction::has_watch_failed(self.core, &self.session.watch) {
             return Ok(None);
         }
 
         let reading = match step.clock {
-            Some(clock) => Some(self.apply_clock(clock, part, &new_keys)?),
+            Some(clock) => Some(apply_clock(
+                self.core,
+                clock,
+                part,
+                &named,
+                !new_keys.is_empty(),
+            )?),
             None => None,
         };
 
         let mut output = Output::default();
         let mut abort = None;
+        let db = self.session.db;
         self.session.execution.is_nested = true;
         let intents = intents_to_preview(self.core, step, &keys);
         let draft = visibility::preview(self.core, &intents, |core| {
@@ -258,6 +266,7 @@ impl Request<'_> {
             })
         });
         self.session.execution.is_nested = false;
+        self.session.db = db;
         self.core.tick();
 
         let lacks_memory = abort == Some(Abort::OutOfMemory)
@@ -290,30 +299,6 @@ impl Request<'_> {
             output.replies.bulk(&reading.encode());
         }
         Ok(Some(output))
-    }
-
-    /// Gives `part` its transaction's time, unless it is too late to add `new_keys` at that time.
-    fn apply_clock(
-        &mut self,
-        clock: Clock,
-        part: &mut Part,
-        new_keys: &[(&[u8], Mode)],
-    ) -> Result<Reading, CommandError> {
-        let is_needed = !new_keys.is_empty() || clock.time_ms == 0;
-        let locked_ms = if is_needed {
-            clock::cluster_ms(self.core)
-        } else {
-            0
-        };
-        if locked_ms > clock.time_ms && locked_ms >= clock.valid_until_ms {
-            return Err(STALE);
-        }
-
-        part.set_time(self.core, clock.time_ms);
-        Ok(Reading {
-            locked_ms,
-            next_expiry_ms: part.next_expiry_ms(self.core, new_keys),
-        })
     }
 
     /// Holds, prepares or commits a part, and replies.
@@ -364,6 +349,32 @@ impl Request<'_> {
         out.raw(&transactions::stamp_reply(stamp));
         Ok(replied_after(wait.max(batch)))
     }
+}
+
+/// Gives `part` its transaction's time, unless it is too late to add locks at that time. The step
+/// has `named` these keys.
+fn apply_clock(
+    core: &EngineState,
+    clock: Clock,
+    part: &mut Part,
+    named: &[(u32, &[u8])],
+    adds_locks: bool,
+) -> Result<Reading, CommandError> {
+    let is_needed = adds_locks || clock.time_ms == 0;
+    let locked_ms = if is_needed {
+        clock::cluster_ms(core)
+    } else {
+        0
+    };
+    if locked_ms > clock.time_ms && locked_ms >= clock.valid_until_ms {
+        return Err(STALE);
+    }
+
+    part.set_time(core, clock.time_ms);
+    Ok(Reading {
+        locked_ms,
+        next_expiry_ms: part.next_expiry_ms(core, named),
+    })
 }
 
 /// The intents that a step must see at a standby region. The step has declared `keys`.

@@ -1,5 +1,5 @@
 //! Decides whether a request belongs to this shard. It also has the rules of Redis Cluster, which
-//! keep a cluster client's request within one hash slot, and every request in database 0.
+//! keep a cluster client's request within one hash slot.
 //!
 //! A request for other shards is redirected if the client speaks the cluster protocol. Otherwise it
 //! is left to the connection's router or, if it needs several at once, to the coordinator.
@@ -16,12 +16,14 @@ use smallvec::SmallVec;
 use tokio::time::Instant;
 
 use pontoon_common::fault_injection;
+use pontoon_engine::command::generic::destination_database;
 use pontoon_engine::command::table::{self, Control, Flags, Properties, Routing, Spec};
 use pontoon_engine::command::{Args, CommandError};
 use pontoon_engine::ext::EngineStateExt;
-use pontoon_engine::shard::MOVING;
+use pontoon_engine::shard::{MOVING, OTHER_DATABASE, check_database};
 use pontoon_engine::{EngineState, indexes, region};
 use pontoon_keyspace::shard::{Ownership, Phase};
+use pontoon_resp::number::parse_u64;
 use pontoon_resp::slot;
 
 use super::{Delay, DispatchResult, Request, Stop, postpone};
@@ -44,9 +46,10 @@ const NO_SEARCH: CommandError = CommandError::new(
 );
 const NO_MAP: CommandError =
     CommandError::new("CLUSTERDOWN this shard waits for the slot maps of all other shards");
-pub(crate) const OTHER_DATABASE: CommandError =
-    CommandError::new("ERR a service with shards has only database 0; run SELECT 0");
-
+const NO_SWAP: CommandError = CommandError::new(
+    "ERR SWAPDB is not supported on a service with shards, which cannot all swap at one moment; \
+     have the clients SELECT the other database instead",
+);
 pub(crate) const ALL_SHARDS: CommandError = CommandError::new(
     "CROSSSLOT this command covers all shards, so it cannot be part of a transaction or script; \
      send it by itself, or in a pipeline without MULTI",
@@ -236,11 +239,12 @@ impl Request<'_> {
         }
 
         let Request { spec, args, .. } = *self;
-        let leaves_database = spec.control == Control::Select && args[1] != b"0"
-            || self.session.db != 0 && self.reads_or_writes();
+        let uses_databases =
+            leaves_database(spec, args, 0) || self.session.db != 0 && self.reads_or_writes();
+        let lacks_database = uses_databases && survey::would_lack_databases(self.core);
         let error = reach_of_plain(self.session, spec, args).err();
         let error = error.or_else(|| refusal(spec, args, true, false));
-        let error = error.or(leaves_database.then_some(OTHER_DATABASE));
+        let error = error.or(lacks_database.then_some(OTHER_DATABASE));
         let error = error.or_else(|| survey::late_refusal(self.core, self.session, spec, args));
 
         survey.count_request(self.session, spec, args);
@@ -310,7 +314,7 @@ impl Request<'_> {
             return Ok(());
         }
         if self.session.db != 0 && self.reads_or_writes() {
-            return Err(OTHER_DATABASE.into());
+            check_database(&self.core.ks, self.session.db)?;
         }
 
         let sender = self.check_sender(own)?;
@@ -436,7 +440,7 @@ impl Request<'_> {
             (Control::Watch, _) => {
                 return DispatchResult::NeedsProcedure(coordinator::watch::start);
             }
-            (Control::Exec, _) if self.session.is_watching() => true,
+            (Control::Exec, _) if self.session.is_watching() || self.has_select() => true,
             (_, Reach::Several) if spec.has(Flags::BLOCKING) => {
                 return DispatchResult::NeedsProcedure(shards::waits::start);
             }
@@ -455,6 +459,15 @@ impl Request<'_> {
         } else {
             DispatchResult::NeedsOtherShards
         }
+    }
+
+    /// Whether a transaction has a SELECT, which must change this session and not a routed one.
+    fn has_select(&self) -> bool {
+        let mut has_select = false;
+        each_command(self.session, self.spec, self.args, |spec, _| {
+            has_select |= spec.control == Control::Select;
+        });
+        has_select
     }
 
     /// Returns a routed request that needs other shards too.
@@ -542,8 +555,16 @@ impl<T: Into<Stop>> From<T> for Obstacle {
     }
 }
 
-/// Returns an error for a command that would reach beyond database 0, or beyond this shard. It also
-/// applies inside transactions and scripts.
+/// Whether a command that runs in database `db` names another.
+pub(crate) fn leaves_database(spec: &Spec, args: Args<'_>, db: u32) -> bool {
+    match spec.control {
+        Control::Select => parse_u64(args[1]) != Some(db.into()),
+        _ => destination_database(spec, args).is_some_and(|other| other != db),
+    }
+}
+
+/// Returns an error for a command that would reach beyond this shard. It also applies inside
+/// transactions and scripts.
 #[inline]
 pub(super) fn check_cluster_mode(
     server: &Server,
@@ -552,17 +573,18 @@ pub(super) fn check_cluster_mode(
     spec: &Spec,
     args: Args<'_>,
 ) -> Option<CommandError> {
-    // The replication source may use any database.
+    // The replication source may run any command.
     if !shards::has_slots(server, core) || session.replication.is_source {
         return None;
     }
+
     let has_shards = Ownership::of(&core.ks.system).is_some();
-    let has_patterns = matches!(spec.routing, Routing::Patterns(_));
+    let depends_on_client = matches!(spec.routing, Routing::Patterns(_) | Routing::SlotUnless(_));
     refusal(
         spec,
         args,
         has_shards,
-        has_patterns && is_confined(server, core, session),
+        depends_on_client && is_confined(server, core, session),
     )
 }
 
@@ -573,7 +595,8 @@ fn refusal(
     is_confined: bool,
 ) -> Option<CommandError> {
     match spec.routing {
-        Routing::SlotUnless(error_of) => error_of(args).map(CommandError::new),
+        Routing::SlotUnless(error_of) if is_confined => error_of(args).map(CommandError::new),
+        Routing::SlotUnless(error_of) => error_of(args).and(Some(NO_SWAP)),
         Routing::Patterns(error_of) if has_shards && is_confined => {
             error_of(args).map(CommandError::new)
         }

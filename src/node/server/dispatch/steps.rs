@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 use pontoon_engine::EngineState;
+use pontoon_engine::command::args::database;
 use pontoon_engine::command::blocking::turns::{self, Interest};
 use pontoon_engine::command::blocking::{self, Waiter};
 use pontoon_engine::command::table::{self, Flags};
@@ -40,16 +41,19 @@ pub(crate) enum Step {
     Leave,
     /// Sets the RESP version, and the tracking options, which are in JSON.
     Track,
+    /// Sets the database, which the router has checked.
+    Select,
 }
 
 impl Step {
-    const ALL: [Step; 6] = [
+    const ALL: [Step; 7] = [
         Step::Try,
         Step::Peek,
         Step::Await,
         Step::AwaitAgain,
         Step::Leave,
         Step::Track,
+        Step::Select,
     ];
 
     /// The words that the request starts with.
@@ -61,6 +65,7 @@ impl Step {
             Step::AwaitAgain => "AWAIT-AGAIN",
             Step::Leave => "LEAVE",
             Step::Track => "TRACK",
+            Step::Select => "SELECT",
         };
         [PREFIX, name.as_bytes()]
     }
@@ -90,6 +95,7 @@ impl Step {
                 Ok(REPLIED)
             }
             Step::Track => track(core, session, &args[2..], out),
+            Step::Select => select(session, &args[2..], out),
             _ => self.run_command(server, core, session, &args[2..], out),
         };
 
@@ -127,7 +133,7 @@ impl Step {
         if self == Step::Await {
             request.session.place.arrival = None;
         }
-        let interest = Interest::of(request.core, request.spec, args)?;
+        let interest = Interest::of(request.core, request.session.db, request.spec, args)?;
         match interest.first_ready(request.core, request.session.client.id) {
             Some(position) => out.len_int(position),
             None if self == Step::Peek => out.int(NONE_READY),
@@ -136,6 +142,17 @@ impl Step {
         // The reply is only a hint, so it need not wait for a commit.
         Ok(REPLIED)
     }
+}
+
+fn select(
+    session: &mut Session,
+    args: Args<'_>,
+    out: &mut ReplyBuffer,
+) -> Result<DispatchResult, Stop> {
+    let index = args.first().ok_or(CommandError::SYNTAX)?;
+    session.db = database(index, u32::MAX)?;
+    out.ok();
+    Ok(REPLIED)
 }
 
 fn track(
@@ -203,7 +220,7 @@ impl Request<'_> {
             client: client.id,
             command: self.spec.id,
             args: blocking::own(self.args),
-            db: 0,
+            db: self.session.db,
             proto: self.proto,
             no_touch: true,
             caching: false,

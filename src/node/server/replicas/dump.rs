@@ -31,7 +31,7 @@ use pontoon_keyspace::types::{Limits, Stream};
 use super::key_file::KeyFile;
 use super::modules;
 use super::replica::Additions;
-use super::scan::{Scan, corrupt, each_key, fixed};
+use super::scan::{Databases, Scan, corrupt, each_key, fixed};
 use super::scratch::Scratch;
 use super::source::Checkpoint;
 use crate::commands::info::REDIS_VERSION;
@@ -71,9 +71,7 @@ pub(super) fn header_fields(seconds: &str) -> [(&str, &str); 4] {
 /// A checkpoint to write as an RDB file, with the key counts and key order from a first scan.
 pub(super) struct Dump<'a> {
     checkpoint: &'a dyn Checkpoint,
-    /// Maps a storage slot (the database prefix of a key's row) to its database number. Only slots
-    /// that SWAPDB has moved need an entry.
-    databases: BTreeMap<u32, u32>,
+    databases: Databases,
     /// Each database's number of keys and of expiring keys.
     sizes: BTreeMap<u32, (u64, u64)>,
     owners: Owners<KeyFile<'a>>,
@@ -98,21 +96,13 @@ impl<'a> Dump<'a> {
 
         let mut dump = Dump {
             checkpoint,
-            databases: BTreeMap::new(),
+            databases: Databases::read(checkpoint)?,
             sizes: BTreeMap::new(),
             owners: Owners::new(sort_limit, KeyFile::new(scratch)),
             offset: offset.unwrap_or_default(),
             additions: Additions::default(),
             has_streams: false,
         };
-
-        let mut slots = Scan::of(checkpoint, &[rows::SLOT])?;
-        while let Some((db, slot)) = slots.row() {
-            let number = |bytes| fixed(bytes).map(u32::from_be_bytes);
-            dump.databases.insert(number(slot)?, number(db)?);
-            slots.advance()?;
-        }
-        drop(slots);
 
         each_key(checkpoint, |name, value| {
             let key = dump.key(name, value)?;
@@ -185,11 +175,10 @@ impl<'a> Dump<'a> {
 
     /// Decodes a key's row. `name` is the row's key without the prefix [`rows::KEY`].
     fn key<'r>(&self, name: &'r [u8], value: &'r [u8]) -> io::Result<Key<'r>> {
-        let (slot, name) = name.split_first_chunk().ok_or_else(corrupt)?;
-        let slot = u32::from_be_bytes(*slot);
+        let (db, name) = self.databases.split(name)?;
         let (expire_at, kind) = rows::read_key(value).ok_or_else(corrupt)?;
         Ok(Key {
-            db: self.databases.get(&slot).copied().unwrap_or(slot),
+            db,
             name,
             expire_at,
             kind,
@@ -253,8 +242,7 @@ impl<'a> Dump<'a> {
                 scan.advance()?;
             }
 
-            let slot = u32::from_be_bytes(slot);
-            let db = self.databases.get(&slot).copied().unwrap_or(slot);
+            let (db, _) = self.databases.split(&slot)?;
             let definitions = owned.iter().map(|(name, value)| (&name[..], &value[..]));
             file.raw(&modules::encode_definitions(
                 db,

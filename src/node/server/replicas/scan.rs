@@ -1,5 +1,6 @@
 //! Reads the rows of a checkpoint in order, for a full sync or a move of slots.
 
+use std::collections::BTreeMap;
 use std::io;
 
 use pontoon_keyspace::deltas::{self, DELTA};
@@ -26,6 +27,30 @@ pub(crate) fn each_key(
         keys.advance()?;
     }
     resolver.finish()
+}
+
+/// Maps a storage slot, the prefix of a key's row, to the number of its database. Only the slots
+/// that SWAPDB has moved have an entry.
+pub(crate) struct Databases(BTreeMap<u32, u32>);
+
+impl Databases {
+    pub(crate) fn read(checkpoint: &dyn Checkpoint) -> io::Result<Databases> {
+        let mut databases = BTreeMap::new();
+        let mut slots = Scan::of(checkpoint, &[rows::SLOT])?;
+        while let Some((db, slot)) = slots.row() {
+            let number = |bytes| fixed(bytes).map(u32::from_be_bytes);
+            databases.insert(number(slot)?, number(db)?);
+            slots.advance()?;
+        }
+        Ok(Databases(databases))
+    }
+
+    /// Splits a name that starts with a storage slot into its database and the rest.
+    pub(crate) fn split<'a>(&self, name: &'a [u8]) -> io::Result<(u32, &'a [u8])> {
+        let (slot, rest) = name.split_first_chunk().ok_or_else(corrupt)?;
+        let slot = u32::from_be_bytes(*slot);
+        Ok((self.0.get(&slot).copied().unwrap_or(slot), rest))
+    }
 }
 
 impl deltas::RowCursor for Box<dyn Cursor + '_> {

@@ -245,12 +245,16 @@ impl<'a, 'b> Caller<'a, 'b> {
 
     /// Makes the script run again if a command needs values that this shard does not have.
     fn note_foreign_keys(&mut self, spec: &Spec, args: Args<'_>) -> Result<(), CommandError> {
+        // The coordinator has already placed a remote command.
+        if self.remote.is_some() {
+            return Ok(());
+        }
+
         let exec = &mut *self.exec;
         if let Some(loan) = &mut exec.session.execution.loan {
             return loan.note_call(exec.core, spec, args);
         }
-        let own = Ownership::of(&exec.core.ks.system);
-        let Some(own) = own.filter(|_| self.remote.is_none()) else {
+        let Some(own) = Ownership::of(&exec.core.ks.system) else {
             return Ok(());
         };
 

@@ -137,7 +137,10 @@ async fn run(caller: &Caller, request: &Request) -> Option<BytesMut> {
 
     let error = loop {
         match attempt(caller, request, &mut history).await {
-            Ok(reply) => return Some(reply),
+            Ok(reply) => {
+                request.keep_selection(caller, &reply);
+                return Some(reply);
+            }
             Err(Interruption::UnknownOutcome) => return None,
             Err(Interruption::Failed(error)) => break error,
             Err(Interruption::WatchFailed) => {

@@ -211,6 +211,8 @@ struct Request {
     others: Vec<u16>,
     /// For [`Kind::ByOwner`], the shard of each key.
     owners: Vec<u16>,
+    /// The database of those keys.
+    db: u32,
     /// The client has connected to the replica endpoint.
     sees_replica: bool,
 }
@@ -401,6 +403,7 @@ impl Request {
             origin: shards.number,
             others,
             owners,
+            db: if kind == Kind::ByOwner { session.db } else { 0 },
             sees_replica: session.client.uses_replica_endpoint.load(Relaxed),
         }
     }
@@ -431,6 +434,7 @@ impl Shards {
             origin: self.number,
             others,
             owners: Vec::new(),
+            db: 0,
             sees_replica: false,
         };
         self.ask_others(&request).await;
@@ -496,7 +500,13 @@ impl Shards {
         request: &Request,
     ) -> Result<Part, Missing> {
         let unavailable = Missing::Unavailable(shard);
-        let command: Vec<&[u8]> = request.args.iter().map(|word| &word[..]).collect();
+        let db = request.db.to_string();
+        let mut command: Vec<&[u8]> = Vec::new();
+        if request.db != 0 {
+            command.extend([part::IN_DATABASE, db.as_bytes()]);
+        }
+        command.extend(request.args.iter().map(|word| &word[..]));
+
         let part = if !link.is_legacy() {
             let asking = link.ask(ShardRequest::Gather {
                 origin: self.number,

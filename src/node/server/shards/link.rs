@@ -13,6 +13,7 @@ use tokio::time::timeout;
 
 use pontoon_common::limits::OPERATOR_REPLY_LEN_MAX;
 use pontoon_net::shard_requests::{Dialect, ShardRequest};
+use pontoon_net::shard_status::Status;
 use pontoon_net::transport::Stream;
 use pontoon_resp::{Value, put_request};
 use pontoon_resp_client::AsyncClient;
@@ -173,6 +174,13 @@ impl Link {
         let term = self.require(ShardRequest::Ping).await?.as_int();
         self.term = self.term_base + u64::try_from(term.context("malformed reply")?)?;
         Ok(())
+    }
+
+    pub(super) async fn status(&mut self) -> anyhow::Result<Status> {
+        let reply = self.require(ShardRequest::Status).await?;
+        Ok(serde_json::from_slice(
+            reply.as_bytes().context("malformed reply")?,
+        )?)
     }
 
     /// Ends the session, and returns its connection for routed sessions.

@@ -315,6 +315,7 @@ impl Shards {
         if self.number != rules::HOLDER {
             self.copy_rules().await?;
         }
+        self.learn_service_version(&server).await?;
 
         let time_ms = answers.iter().map(|answer| answer.time_ms).max();
         await_time(engine, time_ms.unwrap_or(0)).await;

@@ -38,6 +38,7 @@ use pontoon_engine::ext::{EngineExt, EngineStateExt};
 use pontoon_engine::lock_times::{self, Cause};
 use pontoon_engine::slices::Pacer;
 use pontoon_engine::{durability, shard};
+use pontoon_keyspace::SystemTables;
 use pontoon_keyspace::shard::{Hidden, Move, Ownership, Phase, SlotMap};
 use pontoon_net::shard_status::Moving;
 
@@ -355,6 +356,10 @@ impl Shards {
                 if let Some(obstacle) = status::obstacles(exec).first() {
                     return Err(CommandError::text(format!("ERR {obstacle}")));
                 }
+                // No other shard has slots yet, and none gets any without this version.
+                let version = exec.core.ks.system.cluster_version();
+                shard::raise_service_version(exec.core, version)?;
+
                 // No map of an earlier conversion can have a higher epoch.
                 self.ownership(SlotMap::even(1, maps::now_ms(exec.core)))
             }

@@ -127,8 +127,10 @@ impl<'a> Step<'a> {
         flags.fold(Flags::default(), Flags::union)
     }
 
-    fn local_commands(&self) -> impl Iterator<Item = (&'static Spec, &[&'a [u8]])> {
-        self.ops.iter().filter_map(Op::local_command)
+    fn local_commands(&self) -> impl Iterator<Item = (u32, (&'static Spec, &[&'a [u8]]))> {
+        self.ops
+            .iter()
+            .filter_map(|op| Some((op.db, op.local_command()?)))
     }
 
     pub(crate) fn declares_all_keys(&self) -> bool {
@@ -139,7 +141,7 @@ impl<'a> Step<'a> {
     pub(crate) fn keys(&self, session: &Session) -> KeySet {
         let mut keys = KeySet::default();
         keys.extend(self.locks.iter().copied());
-        for (spec, args) in self.local_commands() {
+        for (_, (spec, args)) in self.local_commands() {
             keys.extend(
                 table::keys(spec, args)
                     .iter()
@@ -158,19 +160,40 @@ impl<'a> Step<'a> {
         keys
     }
 
-    /// The keys whose values a tiered service reads before the step.
-    pub(crate) fn named_keys(&self) -> Vec<NamedKey<'a>> {
-        let mut keys = Vec::new();
-        if self.ops.iter().any(|op| op.local_command().is_none()) {
-            keys.extend(self.locks.iter().map(|&(key, _)| NamedKey::with_value(key)));
+    /// The same keys, each with the database in which it is most likely used.
+    pub(crate) fn qualified_keys<'s>(&self, session: &'s Session) -> Vec<(u32, &'s [u8])>
+    where
+        'a: 's,
+    {
+        let db = self.ops.first().map_or(session.db, |op| op.db);
+        let mut keys = Vec::from_iter(self.locks.iter().map(|(key, _)| (db, *key)));
+        for (db, (spec, args)) in self.local_commands() {
+            keys.extend(table::keys(spec, args).iter().map(|key| (db, args[key.at])));
         }
-        for (spec, args) in self.local_commands() {
-            keys.extend(tiering::named_keys(0, spec, args));
+        if self.checks_watch {
+            keys.extend(session.watch.keys.iter().map(|(db, key)| (*db, &key[..])));
         }
         keys
     }
 
-    /// Runs the operations, as EXEC runs its commands, until one sets `exec.abort`.
+    /// The keys whose values a tiered service reads before the step.
+    pub(crate) fn named_keys(&self) -> Vec<NamedKey<'a>> {
+        let mut keys = Vec::new();
+        if let Some(op) = self.ops.iter().find(|op| op.local_command().is_none()) {
+            keys.extend(
+                self.locks
+                    .iter()
+                    .map(|&(key, _)| NamedKey::with_value(op.db, key)),
+            );
+        }
+        for (db, (spec, args)) in self.local_commands() {
+            keys.extend(tiering::named_keys(db, spec, args));
+        }
+        keys
+    }
+
+    /// Runs the operations, as EXEC runs its commands, until one sets `exec.abort`. The caller must
+    /// restore the session's database.
     pub(crate) fn run(
         &self,
         exec: &mut Exec<'_>,
@@ -178,6 +201,7 @@ impl<'a> Step<'a> {
         output: &mut Output,
     ) -> Result<(), CommandError> {
         for op in &self.ops {
+            exec.session.db = op.db;
             let script_call = op.call.filter(|call| !call.is_whole_script());
             let proto = match script_call {
                 Some(call) if call.is_resp3 => Proto::Resp3,

@@ -46,7 +46,7 @@ use pontoon_engine::command::Args;
 use pontoon_engine::command::acl::User;
 use pontoon_engine::command::table::{self, Flags, Properties};
 use pontoon_engine::shard::MOVING;
-use pontoon_keyspace::shard::{Ownership, SlotMap};
+use pontoon_keyspace::shard::{Ownership, SlotMap, has_databases};
 use pontoon_resp::Proto;
 
 use self::cork::Cork;
@@ -126,6 +126,8 @@ pub(crate) struct Router {
     /// The map by which requests are sent.
     map: Arc<SlotMap>,
     proto: Proto,
+    /// The database of the routed sessions.
+    db: u32,
     /// Never locked while a procedure is created, polled or dropped.
     sessions: Arc<Mutex<Sessions>>,
     /// The map or the client's state may have changed since the sessions were opened.
@@ -174,6 +176,7 @@ impl Router {
             shards: shards.clone(),
             map,
             proto: Proto::Resp2,
+            db: 0,
             sessions: Arc::new(Mutex::new(sessions)),
             is_opening_stale: true,
             pending: VecDeque::new(),
@@ -317,9 +320,10 @@ impl Router {
 
         let mut sessions = self.sessions.lock();
         sessions.is_async = is_async;
-        if std::mem::take(&mut self.is_opening_stale) {
+        if std::mem::take(&mut self.is_opening_stale) || self.db != session.db {
+            self.db = session.db;
             sessions.map = self.map.clone();
-            sessions.follow(session, self.proto);
+            sessions.follow(session, self.proto, has_databases(&core.ks.system));
         }
     }
 
@@ -379,7 +383,7 @@ impl Router {
     /// Returns whether there were any. `is_pushing` says that a pushed message is partly written.
     pub(crate) fn collect(
         &mut self,
-        session: &Session,
+        session: &mut Session,
         replies: &mut PendingReplies,
         is_pushing: bool,
         cx: &mut Context<'_>,
@@ -406,7 +410,7 @@ impl Router {
     /// Becomes ready once the oldest request is answered, which it can be only if it `is_due`.
     fn poll_oldest(
         &mut self,
-        session: &Session,
+        session: &mut Session,
         replies: &mut PendingReplies,
         is_due: bool,
         cx: &mut Context<'_>,
@@ -453,7 +457,7 @@ impl Router {
                 let Planned { plan, parts } = *planned;
                 Some(plan.merge(parts, &self.map, self.proto))
             }
-            Work::Procedure(running) => running.into_reply(),
+            Work::Procedure(running) => running.finish(session),
             _ => None,
         };
         match reply {

@@ -107,8 +107,9 @@ pub(super) fn change(
         // A shard of an older release would copy the settings for logins, and ignore them.
         let are_upgraded = shards.others().all(|number| shards.is_upgraded(number));
         let sets_logins = sets(&command, CLIENT_CA.name) || sets(&command, TOKEN_RULES.name);
-        // Turning tiering off needs room in the memory of every shard.
-        if sets(&command, tiering::SETTING) || sets_logins && !are_upgraded {
+        // Turning tiering off needs room on every shard, and removed databases must be empty there.
+        let depends_on_data = sets(&command, tiering::SETTING) || sets(&command, "databases");
+        if depends_on_data || sets_logins && !are_upgraded {
             shards.check_everywhere(&command).await?;
         }
 

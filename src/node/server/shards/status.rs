@@ -27,7 +27,7 @@ pub(super) fn of(shards: &Shards, exec: &Exec<'_>) -> Status {
             .map(|own| summary(&own.map)),
         has_leftovers: own.is_some_and(|own| own.has_leftovers),
         is_dismissing_guests: shards.is_dismissing_guests(),
-        keys: shard::visible_keys(&core.ks, 0) as u64,
+        keys: shard::visible_keys(&core.ks),
         used_bytes: tiering::charged_bytes(core),
         maxmemory: core.settings.maxmemory,
         evicts_all_keys: pontoon_engine::shard::evicts_all_keys(core),
@@ -46,6 +46,8 @@ pub(super) fn of(shards: &Shards, exec: &Exec<'_>) -> Status {
             None => obstacles(exec),
         },
         standby: standby(core),
+        cluster_version: core.ks.system.cluster_version(),
+        service_version: shard::service_version(&core.ks.system),
     }
 }
 
@@ -78,9 +80,12 @@ pub(super) fn obstacles(exec: &Exec<'_>) -> Vec<String> {
     if keyspace.system.cluster_version() < version::SHARDS {
         found.push("a node runs a release without shards; upgrade all nodes".into());
     }
-    if let Some(db) = (1..keyspace.databases()).find(|db| keyspace.db_size(*db).keys > 0) {
+    if super::survey::would_lack_databases(exec.core)
+        && let Some(db) = (1..keyspace.databases()).find(|db| keyspace.db_size(*db).keys > 0)
+    {
         found.push(format!(
-            "database {db} has keys, but shards have only database 0; move or delete them"
+            "database {db} has keys, but a node runs a release whose shards have only database 0; \
+             upgrade all nodes"
         ));
     }
     if keyspace.system.table(Table::Indexes).size().0 > 0 {

@@ -11,14 +11,17 @@ use parking_lot::Mutex;
 
 use pontoon_engine::command::table::{self, Control, Flags, Routing, Spec, key};
 use pontoon_engine::command::{Args, CommandError};
+use pontoon_engine::shard::OTHER_DATABASE;
 use pontoon_engine::{EngineState, borrow};
+use pontoon_keyspace::SystemTables;
+use pontoon_keyspace::mutation::version;
 use pontoon_net::shard_status::Survey;
 use pontoon_resp::slot;
 
 use super::coordinator::undeclared;
 use super::{gather, rules};
 use crate::dispatch::Exec;
-use crate::dispatch::slots::{self, ALL_SHARDS, CROSS_SLOT, OTHER_DATABASE};
+use crate::dispatch::slots::{self, ALL_SHARDS, CROSS_SLOT};
 use crate::{Server, Session};
 
 /// How long a survey goes on after a controller has last asked for its counts.
@@ -38,10 +41,15 @@ pub(crate) fn running(server: &Server) -> Option<&State> {
     survey.is_running.load(Relaxed).then_some(survey)
 }
 
+/// Whether the service would have only database 0 if it got shards now.
+pub(crate) fn would_lack_databases(core: &EngineState) -> bool {
+    core.ks.system.cluster_version() < version::SHARDED_DATABASES
+}
+
 /// Returns the current survey, with the connections that shards would fail although they are idle.
 pub(super) fn report(state: &State, exec: &Exec<'_>) -> Survey {
     let mut survey = state.extend();
-    if exec.server.live.redirects() {
+    if exec.server.live.redirects() || !would_lack_databases(exec.core) {
         return survey;
     }
 
@@ -77,7 +85,7 @@ pub(crate) fn late_refusal(
     for found in keys {
         let weight = weights.entry(slot::of(args[found.at])).or_default();
         if found.flags & key::ACCESS != 0 {
-            *weight += borrow::weight_of(&core.ks, args[found.at]);
+            *weight += borrow::weight_of(&core.ks, session.db, args[found.at]);
         }
     }
 

@@ -93,7 +93,14 @@ fn commands_that_would_need_other_shards_are_refused() {
             "-ERR search is not supported",
         ),
         ("debug populate 10", "-ERR this command is not supported"),
-        ("select 1", "-ERR SELECT is not allowed"),
+        (
+            "select 1",
+            "-ERR a service with shards has only database 0 until",
+        ),
+        (
+            "move d 1",
+            "-ERR a service with shards has only database 0 until",
+        ),
     ] {
         let reply = shell.run(command);
         assert!(reply.starts_with(error), "{command}: {reply}");

@@ -25,17 +25,19 @@ use crate::command::{Args, CommandError, stream};
 const TURN_MS_MAX: u64 = 250;
 
 type Name = Box<[u8]>;
+/// A key's database and name.
+type Key = (u32, Name);
 
-/// The current turns, of which a client has at most one. All are in database 0.
+/// The current turns, of which a client has at most one.
 #[derive(Default)]
 pub(super) struct Turns {
     by_client: BTreeMap<u64, Turn>,
     /// The number of turns for each key and [`Demand::group`].
-    counts: HashMap<(Name, Name), usize>,
+    counts: HashMap<(Key, Name), usize>,
 }
 
 struct Turn {
-    key: Name,
+    key: Key,
     group: Name,
     started_ms: u64,
 }
@@ -48,7 +50,7 @@ impl Turns {
     }
 
     /// Returns the key of the client's turn, if it had one.
-    fn remove(&mut self, client: u64) -> Option<Name> {
+    fn remove(&mut self, client: u64) -> Option<Key> {
         let Turn { key, group, .. } = self.by_client.remove(&client)?;
         let id = (key.clone(), group);
         if let Some(count @ 2..) = self.counts.remove(&id) {
@@ -79,8 +81,8 @@ impl Blocking {
             return;
         };
 
-        self.touch(0, &key);
-        if let Some(queue) = self.queues.get_mut(&(0, key)) {
+        self.touch(key.0, &key.1);
+        if let Some(queue) = self.queues.get_mut(&key) {
             queue.missed_turns = if was_missed {
                 queue.missed_turns + 1
             } else {
@@ -90,43 +92,53 @@ impl Blocking {
     }
 
     /// How much of a key's supply is reserved for others than `client`.
-    fn reserved(&self, client: u64, key: &[u8], group: &[u8]) -> usize {
-        let own = self.turns.by_client.get(&client);
-        if !self.has_turns() || own.is_some_and(|turn| *turn.key == *key) {
+    fn reserved(&self, client: u64, (db, name): (u32, &[u8]), group: &[u8]) -> usize {
+        if !self.has_turns() {
             return 0;
         }
 
-        let turns = self.turns.counts.get(&(Name::from(key), Name::from(group)));
-        let queue = self.queues.get(&(0, Name::from(key)));
-        let missed = queue.map_or(0, |queue| queue.missed_turns);
+        let key = (db, Name::from(name));
+        let own = self.turns.by_client.get(&client);
+        if own.is_some_and(|turn| turn.key == key) {
+            return 0;
+        }
+
+        let missed = self.queues.get(&key).map_or(0, |queue| queue.missed_turns);
+        let turns = self.turns.counts.get(&(key, Name::from(group)));
         turns.map_or(0, |turns| turns.saturating_sub(missed))
     }
 }
 
-fn supply(state: &EngineState, key: &[u8], demand: &Demand) -> usize {
+fn supply(state: &EngineState, (db, name): (u32, &[u8]), demand: &Demand) -> usize {
     let now = state.now_ms();
-    let entry = state.ks.entry_ref(0, key);
+    let entry = state.ks.entry_ref(db, name);
     let entry = entry.filter(|entry| !entry.expired(now) || state.ks.is_expiry_suspended(now));
     demand.supply(entry.map(|entry| entry.value()), now)
 }
 
-fn is_available(state: &EngineState, client: u64, key: &[u8], demand: &Demand) -> bool {
+fn is_available(state: &EngineState, client: u64, key: (u32, &[u8]), demand: &Demand) -> bool {
     supply(state, key, demand) > state.blocking.reserved(client, key, demand.group())
 }
 
 /// The keys of a blocking command, and what it needs from each.
 pub struct Interest {
     pub block: Block,
+    db: u32,
     demands: Vec<Demand>,
 }
 
 impl Interest {
     /// Fails if the command would fail because of a stream, a group or an ID.
-    pub fn of(state: &mut EngineState, spec: &Spec, args: Args<'_>) -> Result<Self, CommandError> {
+    pub fn of(
+        state: &mut EngineState,
+        db: u32,
+        spec: &Spec,
+        args: Args<'_>,
+    ) -> Result<Self, CommandError> {
         let keys = &args[Layout::of(spec, args)?.keys];
         let kind = kind_of(spec);
         let demands = match kind {
-            Kind::Stream => stream::read_demands(&mut state.ctx(0), spec, args)?,
+            Kind::Stream => stream::read_demands(&mut state.ctx(db), spec, args)?,
             Kind::List | Kind::ZSet => vec![Demand::Element; keys.len()],
         };
 
@@ -139,13 +151,13 @@ impl Interest {
             null_array: true,
             args: None,
         };
-        Ok(Interest { block, demands })
+        Ok(Interest { block, db, demands })
     }
 
     /// The position, among the keys, of the first that has something for `client`.
     pub fn first_ready(&self, state: &EngineState, client: u64) -> Option<usize> {
         let mut keys = self.block.keys.iter().zip(&self.demands);
-        keys.position(|(key, demand)| is_available(state, client, key, demand))
+        keys.position(|(name, demand)| is_available(state, client, (self.db, name), demand))
     }
 
     /// Queues `waiter` as a placeholder, and returns its place. That is at the back, unless it
@@ -181,11 +193,11 @@ pub(crate) fn offer(
     client: u64,
     ready: &ReadyKey,
 ) -> ControlFlow<(), bool> {
-    let key = ready.key();
+    let key = (ready.db(), ready.key());
     let Some(entry) = state.blocking.waiters.get(&client) else {
         return Continue(false);
     };
-    if entry.demands.is_none() && (!state.blocking.has_turns() || ready.db() != 0) {
+    if entry.demands.is_none() && !state.blocking.has_turns() {
         return Continue(true);
     }
 
@@ -201,15 +213,16 @@ pub(crate) fn offer(
     };
 
     let mut keys = block.keys.iter().zip(demands);
-    let found =
-        keys.position(|(name, demand)| **name == *key && is_available(state, client, key, demand));
+    let found = keys.position(|(name, demand)| {
+        **name == *ready.key() && is_available(state, client, key, demand)
+    });
     let Some(position) = found else {
         return Continue(false);
     };
 
     if supply(state, key, &demands[position]) < UNLIMITED {
         let turn = Turn {
-            key: key.into(),
+            key: (ready.db(), ready.key().into()),
             group: demands[position].group().into(),
             started_ms: state.now_ms(),
         };

@@ -2,7 +2,7 @@
 
 use pontoon_keyspace::Keys;
 use pontoon_keyspace::mutation::Mutation;
-use pontoon_keyspace::shard;
+use pontoon_keyspace::shard::Hidden;
 use pontoon_resp::ReplyBuffer;
 
 use crate::command::args as arg;
@@ -29,7 +29,7 @@ pub(super) fn dbsize(
     out: &mut ReplyBuffer,
 ) -> Result<(), CommandError> {
     ctx.look_at_all();
-    out.len_int(shard::visible_keys(ctx.ks, ctx.db));
+    out.len_int(Hidden::of(&ctx.ks.system).visible_keys(ctx.ks, ctx.db));
     Ok(())
 }
 
@@ -44,7 +44,7 @@ fn check_flush_mode(args: Args<'_>) -> Result<(), CommandError> {
 }
 
 fn flush(ctx: &mut Ctx<'_>, db: u32) -> Result<(), CommandError> {
-    crate::shard::before_flush(ctx)?;
+    crate::shard::before_flush(ctx, db)?;
     if ctx.ks.db_size(db).keys == 0 {
         return Ok(());
     }
@@ -107,7 +107,10 @@ pub(super) fn flushall(
     ctx.tracking.touch_all();
     indexes::drop_definitions(ctx, None)?;
     for db in 0..ctx.ks.databases() {
-        flush(ctx, db)?;
+        // Database 0 stands for the empty ones in the checks that precede a flush.
+        if db == 0 || ctx.ks.db_size(db).keys > 0 {
+            flush(ctx, db)?;
+        }
     }
     out.ok();
     Ok(())

@@ -4,11 +4,11 @@
 use pontoon_keyspace::mutation::Mutation;
 use pontoon_resp::ReplyBuffer;
 
-use crate::borrow;
 use crate::command::args as arg;
 use crate::command::settings::notify;
-use crate::command::table::{Command, command};
+use crate::command::table::{Command, Spec, command};
 use crate::command::{Args, CommandError, Ctx, Cursor};
+use crate::{borrow, shard};
 
 pub(super) const RENAME: Command = command! {
     name: "rename",
@@ -98,7 +98,6 @@ pub(super) const COPY: Command = command! {
     since: "6.2.0",
     flags: WRITE | DENYOOM,
     categories: KEYSPACE,
-    routing: SlotUnless(copies_to_other_database),
     keys: [one(1, RO | ACCESS), one(2, OW | UPDATE)],
     run: copy,
 };
@@ -123,6 +122,7 @@ pub(super) fn copy(
             return Err(CommandError::SYNTAX);
         }
     }
+    shard::check_database(ctx.ks, to_db)?;
     if db == to_db && key == to {
         return Err(CommandError::SAME_OBJECT);
     }
@@ -153,7 +153,6 @@ pub(super) const MOVE: Command = command! {
     flags: WRITE | FAST,
     categories: KEYSPACE,
     properties: KEEPS_MEMORY,
-    routing: SlotUnless(|_| Some("ERR MOVE is not allowed in cluster mode")),
     keys: [one(1, RW | ACCESS | UPDATE)],
     run: move_key,
 };
@@ -166,6 +165,7 @@ pub(super) fn move_key(
     let db = ctx.db;
     let key = args[1];
     let to_db = arg::database(args[2], ctx.ks.selectable())?;
+    shard::check_database(ctx.ks, to_db)?;
     if db == to_db {
         return Err(CommandError::SAME_OBJECT);
     }
@@ -188,9 +188,14 @@ pub(super) fn move_key(
     Ok(())
 }
 
-fn copies_to_other_database(args: Args<'_>) -> Option<&'static str> {
-    let mut pairs = args[3..].windows(2);
-    let names_other =
-        pairs.any(|pair| arg::is(pair[0], "db") && arg::int(pair[1]).is_ok_and(|db| db != 0));
-    names_other.then_some("ERR Copying to another database is not allowed in cluster mode")
+/// The database that a MOVE or COPY names for its destination. It need not exist.
+pub fn destination_database(spec: &Spec, args: Args<'_>) -> Option<u32> {
+    let number = match (spec.full_name, args) {
+        ("move", [_, _, number]) => number,
+        ("copy", [_, _, _, options @ ..]) => {
+            &options.windows(2).rfind(|pair| arg::is(pair[0], "db"))?[1]
+        }
+        _ => return None,
+    };
+    arg::database(number, u32::MAX).ok()
 }

@@ -11,7 +11,7 @@ use pontoon_keyspace::clock_offset::ClockOffset;
 use pontoon_keyspace::mutation::Mutation;
 use pontoon_keyspace::mutation::codec::Reader;
 use pontoon_keyspace::rdb::{self, payload};
-use pontoon_keyspace::transactions::keys_of;
+use pontoon_keyspace::transactions::qualified_keys_of;
 use pontoon_keyspace::{Keys, Keyspace};
 
 use super::{Op, changes, command, number};
@@ -19,7 +19,7 @@ use super::{Op, changes, command, number};
 /// The most memory of values that are encoded whole under the engine's lock.
 const VALUE_BYTES_MAX: u64 = 16 << 20;
 
-/// Returns the commands for the encoded `mutations`, which have just been applied to database 0.
+/// Returns the commands for the encoded `mutations`, which have just been applied.
 /// Returns `None` if that needs values of more than [`VALUE_BYTES_MAX`].
 pub(crate) fn commands_of(keyspace: &Keyspace, mutations: &[u8]) -> Option<Vec<Op>> {
     let offset = ClockOffset::of(keyspace);
@@ -27,25 +27,23 @@ pub(crate) fn commands_of(keyspace: &Keyspace, mutations: &[u8]) -> Option<Vec<O
     let mut whole = BTreeSet::new();
     for mutation in Reader::new(mutations).flatten() {
         match (equivalent(offset.mutation_to_cluster(mutation)), mutation) {
-            (Some(args), _) => commands.push(args),
-            (None, Mutation::Copy { to, .. }) => whole.extend([to]),
-            (None, _) => whole.extend(keys_of(&mutation)),
+            (Some(args), _) => commands.extend(mutation.key().map(|(db, _)| Op { db, args })),
+            (None, Mutation::Copy { to_db, to, .. }) => whole.extend([(to_db, to)]),
+            (None, _) => whole.extend(qualified_keys_of(&mutation)),
         }
     }
 
-    let stored = whole.iter().filter_map(|key| keyspace.key(0, key));
+    let stored = whole.iter().filter_map(|(db, key)| keyspace.key(*db, key));
     if stored.map(|key| key.bytes()).sum::<u64>() > VALUE_BYTES_MAX {
         return None;
     }
 
-    commands.retain(|args| !whole.contains(&args[1][..]));
-    commands.extend(whole.iter().map(|key| replacement(keyspace, key)));
-    Some(
-        commands
-            .into_iter()
-            .map(|args| Op { db: 0, args })
-            .collect(),
-    )
+    commands.retain(|op| !whole.contains(&(op.db, &op.args[1][..])));
+    for (db, key) in whole {
+        let args = replacement(keyspace, db, key);
+        commands.push(Op { db, args });
+    }
+    Some(commands)
 }
 
 /// Returns the command that does exactly what a mutation does, with its key as the first argument.
@@ -81,8 +79,8 @@ fn equivalent(mutation: Mutation<'_>) -> Option<Vec<Bytes>> {
 }
 
 /// Returns the command that gives `key` its current value and expiry time.
-fn replacement(keyspace: &Keyspace, key: &[u8]) -> Vec<Bytes> {
-    let Some(stored) = keyspace.key(0, key) else {
+fn replacement(keyspace: &Keyspace, db: u32, key: &[u8]) -> Vec<Bytes> {
+    let Some(stored) = keyspace.key(db, key) else {
         return command(&[b"DEL", key]);
     };
 

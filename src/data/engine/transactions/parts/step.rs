@@ -128,10 +128,13 @@ impl Part {
         self.agreed_ms = time_ms;
     }
 
-    /// Returns the first cluster time after the part's own at which one of `keys`, or a field of
-    /// one, expires. That is `u64::MAX` if none does.
-    pub fn next_expiry_ms(&self, state: &EngineState, keys: &[(&[u8], Mode)]) -> u64 {
-        let stored = keys.iter().filter_map(|(key, _)| state.ks.key(0, key));
+    /// Returns the first cluster time after the part's own at which one of `keys` that is new to
+    /// the part, or a field of one, expires. That is `u64::MAX` if none does.
+    pub fn next_expiry_ms(&self, state: &EngineState, keys: &[(u32, &[u8])]) -> u64 {
+        let new_keys = keys
+            .iter()
+            .filter(|(_, key)| self.locks.mode(key).is_none());
+        let stored = new_keys.filter_map(|(db, key)| state.ks.key(*db, key));
         let times =
             stored.flat_map(|key| [key.expire_at(), key.earliest_field_expiry().unwrap_or(0)]);
         let next_ms = times.filter(|at| *at > self.now_ms).min();
@@ -140,13 +143,13 @@ impl Part {
 
     /// Deletes those of `keys` that have expired and are new to the part, which would otherwise
     /// count that as its own change. Returns the batch on which a read of `keys` depends.
-    pub fn look_up(&self, state: &mut EngineState, keys: &KeySet) -> u64 {
+    pub fn look_up(&self, state: &mut EngineState, keys: &[(u32, &[u8])]) -> u64 {
         let mut ctx = state.ctx(0);
-        for (key, _) in keys
+        for (db, key) in keys
             .iter()
-            .filter(|(key, _)| self.locks.mode(key).is_none())
+            .filter(|(_, key)| self.locks.mode(key).is_none())
         {
-            ctx.prepare(0, key);
+            ctx.prepare(*db, key);
         }
 
         let wait = ctx.wait;

@@ -664,9 +664,10 @@ const TTL_SAMPLES: usize = 1000;
 
 pub(super) fn keyspace(exec: &Exec<'_>, text: &mut String) {
     let now = exec.core.now_ms();
+    let hidden = shard::Hidden::of(&exec.core.ks.system);
     for i in 0..exec.core.ks.databases() {
         let db = exec.core.ks.db_size(i);
-        let keys = shard::visible_keys(&exec.core.ks, i);
+        let keys = hidden.visible_keys(&exec.core.ks, i);
         if keys == 0 {
             continue;
         }

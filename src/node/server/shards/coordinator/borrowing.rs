@@ -213,7 +213,11 @@ impl Borrowed {
         needs: &Needs,
         executor: Option<u16>,
     ) -> Result<(), Interruption> {
+        let db = transaction.db;
+        transaction.db = custom::database_of_loan(command.spec, &command.words(), db);
         let requests = self.queue_requests(transaction, command, needs, executor);
+        transaction.db = db;
+
         if !requests.is_empty() {
             transaction.flush().await?;
         }

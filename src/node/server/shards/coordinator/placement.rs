@@ -18,6 +18,7 @@ use crate::shards::router::{merge, scan_reply, scan_request};
 pub(super) enum Placement {
     /// The command need not run, and has this reply.
     Nowhere(Bytes),
+    Select(u32),
     Keyless,
     Owner(u16),
     Split(Split),
@@ -43,6 +44,9 @@ impl Placement {
         let spec = command.spec;
         if let Some(denial) = &command.denial {
             return Placement::Nowhere(denial.clone());
+        }
+        if let Some(db) = command.selects {
+            return Placement::Select(db);
         }
         // The watches must stay for another attempt.
         if spec.control == Control::Unwatch {
@@ -88,6 +92,10 @@ impl Placement {
         let args = &command.args;
         Ok(match self {
             Placement::Nowhere(reply) => Answer::Known(reply),
+            Placement::Select(db) => {
+                transaction.db = db;
+                Answer::Known(Bytes::from_static(b"+OK\r\n"))
+            }
             Placement::Keyless => Answer::Whole(transaction.queue_keyless(args.clone())),
             Placement::Owner(shard) => {
                 Answer::Whole(queue(transaction, shard, command, args.clone()))

@@ -12,6 +12,7 @@ use pontoon_keyspace::shard::{Ownership, SlotMap};
 use pontoon_resp::{parse_value, slot};
 
 use super::undeclared;
+use crate::commands::connection::selected_database;
 use crate::commands::transaction;
 use crate::dispatch::{self, CROSS_SLOT, slots};
 use crate::session::Watch;
@@ -24,6 +25,8 @@ pub(super) struct Command {
     pub positions: Keys,
     /// The reply, if the user has lost the permission since the command was queued.
     pub denial: Option<Bytes>,
+    /// The database that the command selects. A SELECT that fails has a `denial` instead.
+    pub selects: Option<u32>,
 }
 
 impl Command {
@@ -39,7 +42,18 @@ impl Command {
             args,
             positions,
             denial: None,
+            selects: None,
         })
+    }
+
+    /// The coordinator answers SELECT itself, because no routed session may change its database.
+    fn check_select(&mut self, core: &EngineState) {
+        if self.spec.control == Control::Select && self.denial.is_none() {
+            match selected_database(core, &self.args[1]) {
+                Ok(db) => self.selects = Some(db),
+                Err(error) => self.denial = Some(Caller::error(error.as_str()).freeze()),
+            }
+        }
     }
 
     pub(super) fn words(&self) -> Vec<&[u8]> {
@@ -119,6 +133,7 @@ impl Request {
         for command in &mut request.commands {
             let denial = transaction::denial(server, core, session, command.spec, &command.words());
             command.denial = denial.map(|text| Caller::error(&text).freeze());
+            command.check_select(core);
         }
         session.execution.is_nested = false;
 
@@ -168,6 +183,18 @@ impl Request {
         specs.any(|spec| spec.full_name == "time" || undeclared::is_script(spec))
     }
 
+    /// Leaves the client in the last database that a transaction has selected, if that has run.
+    pub(super) fn keep_selection(&self, caller: &Caller, reply: &[u8]) {
+        let selected = self
+            .commands
+            .iter()
+            .rev()
+            .find_map(|command| command.selects);
+        if let (Some(db), [b'*', b'0'..=b'9', ..]) = (selected, reply) {
+            caller.select(db);
+        }
+    }
+
     /// The shard that can run the request as an ordinary one: the only one that watches keys, or
     /// the only one that is left.
     pub(super) fn only_shard(&self, map: &SlotMap) -> Option<u16> {
@@ -184,6 +211,7 @@ impl Request {
                 .keys()
                 .all(|(key, _)| map.owner(slot::of(key)) == shard)
                 && command.denial.is_none()
+                && command.selects.is_none()
                 && !command.spec.spans_all_shards()
                 && !undeclared::has_wide_patterns(command.spec, &command.words())
         };

@@ -15,8 +15,10 @@ use bytes::{Bytes, BytesMut};
 use tokio::time::{Instant, timeout};
 
 use pontoon_common::fault_injection;
+use pontoon_engine::command::args::is;
 use pontoon_engine::command::table::{Control, Flags, Properties, Routing};
 use pontoon_keyspace::locks::Mode;
+use pontoon_resp::number::parse_u64;
 use pontoon_resp::{Proto, ReplyBuffer};
 use pontoon_script::Ended;
 
@@ -98,6 +100,7 @@ pub(super) async fn run(
     let started = timeout(THREAD_WAIT_MAX, starting).await;
     let mut run = started.map_err(|_| Interruption::Conflict)??;
 
+    let db = transaction.db;
     transaction.is_running_script = true;
     let mut script = Script {
         first_op: transaction.next_op(),
@@ -111,6 +114,7 @@ pub(super) async fn run(
     };
     let result = script.serve(&mut run).await;
     transaction.is_running_script = false;
+    transaction.db = db;
     run.cancel().await;
     result
 }
@@ -133,6 +137,13 @@ async fn run_on_borrowed_values(
             Err(Interruption::Repeat)
         }
         result => result,
+    }
+}
+
+fn selected_database(args: &[Bytes]) -> Option<u32> {
+    match args {
+        [name, index] if is(name, "select") => parse_u64(index)?.try_into().ok(),
+        _ => None,
     }
 }
 
@@ -218,11 +229,14 @@ impl Script<'_, '_> {
             Proto::Resp2
         };
         let had_written = self.context.has_written;
+        let selection = selected_database(&call.args);
         let answer = self.queue(call).await?;
         let reply = self.flush(Some(answer), proto).await?;
 
         if reply.starts_with(b"-") {
             self.context.has_written = had_written;
+        } else if let Some(db) = selection {
+            self.transaction.db = db;
         }
         Ok(reply)
     }

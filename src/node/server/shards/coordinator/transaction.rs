@@ -46,6 +46,7 @@ pub(super) struct OpId(usize);
 struct Queued {
     id: OpId,
     kind: OpKind,
+    db: u32,
     words: Vec<Bytes>,
     call: Option<ScriptCall>,
 }
@@ -81,6 +82,8 @@ struct Sent {
 pub(super) struct Transaction<'a> {
     pub caller: &'a Caller,
     pub map: &'a SlotMap,
+    /// The database of the operations that are queued from now on.
+    pub db: u32,
     pub history: &'a mut History,
     /// False while some shard runs release 0.5.0, whose steps have no time and no script calls.
     pub is_timed: bool,
@@ -110,6 +113,7 @@ impl<'a> Transaction<'a> {
         Transaction {
             caller,
             map,
+            db: caller.db(),
             is_timed: caller.shards.coordinator.may_send_timed_steps(),
             time: Time::new(history.stale_attempts < STALE_ATTEMPTS_MAX),
             history,
@@ -176,6 +180,7 @@ impl<'a> Transaction<'a> {
 
     pub(super) fn queue(&mut self, shard: u16, kind: OpKind, words: Vec<Bytes>) -> OpId {
         let id = self.next_id();
+        let db = self.db;
         let runs_command =
             kind == OpKind::Command || [custom::RUN, custom::TRY].contains(&&words[0][..]);
         let mut call = self.call.filter(|_| runs_command);
@@ -189,6 +194,7 @@ impl<'a> Transaction<'a> {
         part.queued.push(Queued {
             id,
             kind,
+            db,
             words,
             call,
         });
@@ -198,9 +204,11 @@ impl<'a> Transaction<'a> {
     pub(super) fn queue_keyless(&mut self, words: Vec<Bytes>) -> OpId {
         let id = self.next_id();
         let kind = OpKind::Command;
+        let db = self.db;
         self.keyless.push(Queued {
             id,
             kind,
+            db,
             words,
             call: None,
         });
@@ -392,6 +400,7 @@ impl<'a> Transaction<'a> {
 
         let ops = queued.iter().map(|op| Op {
             kind: op.kind,
+            db: op.db,
             words: words(&op.words),
             call: op.call,
         });

@@ -31,6 +31,11 @@ pub(super) const TOO_MANY_KEYS: CommandError = CommandError::new(
      across shards; nothing was changed: give its keys a common hash tag",
 );
 
+const OTHER_DATABASE: CommandError = CommandError::new(
+    "CROSSSLOT a script across shards can use another database only once all nodes are upgraded; \
+     nothing was changed: give its keys a common hash tag",
+);
+
 pub(crate) fn is_script(spec: &Spec) -> bool {
     matches!(
         spec.control,
@@ -46,29 +51,31 @@ pub(crate) fn has_wide_patterns(spec: &Spec, args: Args<'_>) -> bool {
 /// The keys that a running command has borrowed, and the others that it has reached.
 pub(crate) struct Loan {
     own: Arc<Ownership>,
+    db: u32,
     borrowed: HashSet<Box<[u8]>>,
     reached: BTreeSet<Bytes>,
     reached_bytes: usize,
     lacks_values: bool,
-    /// A script has called a command such as KEYS, for which no values suffice.
-    has_listed_keys: bool,
+    /// Set once a script has called a command that cannot run on borrowed values.
+    refusal: Option<CommandError>,
 }
 
 impl Loan {
-    pub(crate) fn new(own: Arc<Ownership>, borrowed: Args<'_>) -> Loan {
+    pub(crate) fn new(own: Arc<Ownership>, db: u32, borrowed: Args<'_>) -> Loan {
         Loan {
             own,
+            db,
             borrowed: borrowed.iter().map(|key| Box::from(*key)).collect(),
             reached: BTreeSet::new(),
             reached_bytes: 0,
             lacks_values: false,
-            has_listed_keys: false,
+            refusal: None,
         }
     }
 
     /// Whether the command has seen the true value of every key.
     pub(crate) fn is_sufficient(&self) -> bool {
-        !self.lacks_values && !self.has_listed_keys
+        !self.lacks_values && self.refusal.is_none()
     }
 
     /// Notes the keys of a command that a script is about to call.
@@ -79,8 +86,10 @@ impl Loan {
         args: Args<'_>,
     ) -> Result<(), CommandError> {
         if listing::lists_keys(spec) {
-            self.has_listed_keys = true;
-            return Err(listing::TOO_OLD);
+            return Err(self.refusal.insert(listing::TOO_OLD).clone());
+        }
+        if slots::leaves_database(spec, args, self.db) {
+            return Err(self.refusal.insert(OTHER_DATABASE).clone());
         }
 
         for key in table::keys(spec, args) {
@@ -96,7 +105,7 @@ impl Loan {
         args: Args<'_>,
     ) -> Result<(), CommandError> {
         if matches!(spec.routing, Routing::Patterns(_)) {
-            borrow::visit_pattern_keys(core, args, |key| self.note(key))?;
+            borrow::visit_pattern_keys(core, self.db, args, |key| self.note(key))?;
         }
         Ok(())
     }
@@ -121,8 +130,8 @@ impl Loan {
     }
 
     pub(crate) fn into_needed_keys(self) -> Result<Vec<Bytes>, CommandError> {
-        if self.has_listed_keys {
-            return Err(listing::TOO_OLD);
+        if let Some(error) = self.refusal {
+            return Err(error);
         }
         if self.is_overfull() {
             return Err(TOO_MANY_KEYS);

@@ -12,6 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use pontoon_common::limits::OPERATOR_REPLY_LEN_MAX;
 use pontoon_common::memory::{self, pressure};
+use pontoon_engine::command::args::database;
 use pontoon_engine::command::table::{self, Spec};
 use pontoon_engine::command::{Args, CommandError};
 use pontoon_resp::{Proto, ReplyBuffer, Value, parse_value};
@@ -31,6 +32,9 @@ const TOO_LARGE: CommandError =
     CommandError::new("ERR the reply of one shard exceeds 32 MiB; ask for fewer entries");
 const NOT_GATHERED: CommandError =
     CommandError::new("NOPERM another shard cannot run this command here");
+
+/// This word and a number precede a command whose keys are not in database 0.
+pub(super) const IN_DATABASE: &[u8] = b"SELECT";
 
 pub(super) struct Part {
     pub shard: u16,
@@ -158,6 +162,13 @@ pub(super) fn entries_wanted(count: Option<&[u8]>) -> usize {
     count.map_or(10, |count| usize::try_from(count).unwrap_or(usize::MAX))
 }
 
+fn split_database(command: Args<'_>) -> Result<(u32, Args<'_>), CommandError> {
+    match command {
+        [IN_DATABASE, db, command @ ..] => Ok((database(db, u32::MAX)?, command)),
+        _ => Ok((0, command)),
+    }
+}
+
 fn resolve(server: &Server, command: Args<'_>) -> Result<(&'static Spec, Kind), CommandError> {
     let spec = command.first().and_then(|_| table::resolve(command).ok());
     let spec = spec.filter(|spec| spec.accepts(command.len()));
@@ -179,6 +190,7 @@ pub(in crate::shards) fn serve(
     command: Args<'_>,
     out: &mut ReplyBuffer,
 ) -> Result<(), CommandError> {
+    let (db, command) = split_database(command)?;
     let (spec, kind) = resolve(exec.server, command)?;
     if kind == Kind::Monitor {
         exec.server.monitors.relay.subscribe(origin);
@@ -186,7 +198,11 @@ pub(in crate::shards) fn serve(
         return Ok(());
     }
 
-    let (reply, notes) = run(exec, kind, spec, command)?;
+    exec.session.db = db;
+    let result = run(exec, kind, spec, command);
+    exec.session.db = 0;
+
+    let (reply, notes) = result?;
     write(&reply, &notes, out);
     Ok(())
 }
@@ -199,7 +215,7 @@ pub(in crate::shards) fn serve_during_script(
     out: &mut ReplyBuffer,
 ) -> Result<(), CommandError> {
     let mut reply = ReplyBuffer::new(Proto::Resp3);
-    match resolve(server, command)?.1 {
+    match resolve(server, split_database(command)?.1)?.1 {
         kind @ (Kind::ScriptKill | Kind::FunctionKill) => {
             let is_function = kind == Kind::FunctionKill;
             server.scripts.kill(is_function, &server.engine.kill)?;

@@ -18,6 +18,7 @@ fn gathered(shells: &mut [Shell], line: &str, missing: &[u16]) -> Value {
         origin,
         others: (0..origin).chain(missing.iter().copied()).collect(),
         owners: Vec::new(),
+        db: 0,
         sees_replica: false,
     };
 

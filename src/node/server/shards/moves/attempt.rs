@@ -17,7 +17,6 @@ use pontoon_engine::lock_times::{self, Cause};
 use pontoon_engine::slices::{self, Slice};
 use pontoon_engine::transactions::{self, parts, queue};
 use pontoon_engine::{EngineState, Guard, clock, durability, shard};
-use pontoon_keyspace::Keys;
 use pontoon_keyspace::clock_offset::ClockOffset;
 use pontoon_keyspace::mutation::codec::{put_bytes, put_u64};
 use pontoon_keyspace::shard::{Hidden, Move, Ownership, Phase, SlotMap, fingerprint};
@@ -72,8 +71,8 @@ struct Attempt<'a> {
     sent: u64,
     /// The length of each unacknowledged chunk.
     unacknowledged: VecDeque<usize>,
-    /// The number of keys that the target has.
-    target_keys: u64,
+    /// The numbers of keys that the target has.
+    target_keys: Hidden,
 }
 
 /// Makes the move `next`, or a part of it. After a failure, the caller must abort.
@@ -101,7 +100,7 @@ pub(super) async fn run(
         backlog: Backlog::new(server.clone()),
         sent: 0,
         unacknowledged: VecDeque::new(),
-        target_keys: 0,
+        target_keys: Hidden::default(),
     };
 
     attempt.copy().await?;
@@ -120,7 +119,7 @@ pub(super) async fn run(
 
     tracing::info!(
         shard = next.target,
-        keys = attempt.target_keys,
+        keys = attempt.target_keys.total(),
         freeze_ms,
         "slots moved"
     );
@@ -181,7 +180,7 @@ async fn begin(
             continue;
         }
 
-        let (offset, time_ms) = two_numbers(reply)?;
+        let (offset, time_ms) = two_numbers(&reply)?;
         let core = lock_primary(engine, era).await?;
         let skew_ms =
             time_ms.abs_diff(time_ms.clamp(before_ms, clock::cluster_ms(&core).max(before_ms)));
@@ -194,13 +193,13 @@ async fn begin(
     }
 }
 
-fn two_numbers(reply: Value) -> anyhow::Result<(i64, u64)> {
-    match (&reply, reply.as_slice()) {
+fn two_numbers(reply: &Value) -> anyhow::Result<(i64, u64)> {
+    match (reply, reply.as_slice()) {
         (Value::Error(error), _) if error.starts_with("OOM") => {
             Err(NoRoom("became full while it received keys".into()).into())
         }
         (Value::Error(error), _) => bail!("{error}"),
-        (_, Some([Value::Int(first), Value::Int(time_ms)])) => Ok((*first, *time_ms as u64)),
+        (_, Some([Value::Int(first), Value::Int(time_ms), ..])) => Ok((*first, *time_ms as u64)),
         _ => bail!("malformed reply"),
     }
 }
@@ -316,15 +315,16 @@ impl<'a> Attempt<'a> {
     /// returns the next position. A key with an uncommitted change is left out.
     fn fingerprints(&self, core: &mut EngineState, cursor: u64, payload: &mut Vec<u8>) -> u64 {
         let shift = Some(self.filter.shift).filter(|shift| shift.0 != 0);
-        put_u64(payload, shift.is_some().into());
+        let db = shard::database_at(cursor);
+        put_u64(payload, u64::from(db) << 1 | u64::from(shift.is_some()));
 
         // Each slice costs a request to the target.
         slices::extend(core, slices::LENGTH_MAX);
         let mut slice = Slice::start(core, VERIFY_SLICE);
-        core.ks.scan_while(0, cursor, |key| {
+        shard::scan_databases(&core.ks, cursor, |key| {
             let name = key.name();
             if self.filter.map.is_moving(slot::of(name))
-                && core.gate.key(0, core.ks.seed.hash(name)) == 0
+                && core.gate.key(db, core.ks.seed.hash(name)) == 0
             {
                 put_bytes(payload, name);
                 put_u64(payload, fingerprint(key, shift));
@@ -448,11 +448,7 @@ impl<'a> Attempt<'a> {
             shards
                 .install(self.server, &mut core, &released)
                 .map_err(refusal)?;
-            let hidden = Hidden {
-                keys: self.target_keys,
-                chunks: 0,
-            };
-            shard::set_hidden(&mut core, hidden).map_err(refusal)?;
+            shard::set_hidden(&mut core, self.target_keys.clone()).map_err(refusal)?;
             core.batch()
         };
         let is_committed = durability::committed(engine, self.era, batch).await;
@@ -509,18 +505,23 @@ impl<'a> Attempt<'a> {
     }
 
     async fn await_acknowledgement(&mut self) -> anyhow::Result<()> {
-        let (keys, _) = two_numbers(self.link.receive().await?)?;
+        let reply = self.link.receive().await?;
+        let (keys, _) = two_numbers(&reply)?;
         let len = self
             .unacknowledged
             .pop_front()
             .context("unexpected reply")?;
-        self.target_keys = keys.try_into()?;
+        self.target_keys = match reply.as_slice() {
+            Some([_, _, Value::Bulk(counts)]) => Hidden::decode(counts),
+            _ => Hidden::default(),
+        };
+        self.target_keys.set(0, keys.try_into()?);
         self.add_credit(len as i64 / 2);
 
         let mut moving = self.shards.moves.moving.lock();
         moving
             .iter_mut()
-            .for_each(|moving| moving.keys_copied = self.target_keys);
+            .for_each(|moving| moving.keys_copied = self.target_keys.total());
         Ok(())
     }
 }

@@ -41,7 +41,7 @@ pub(super) const CODE_TABLES: [u8; 2] = [Table::Scripts as u8, Table::Libraries 
 #[repr(u8)]
 pub(super) enum Kind {
     Mutations = b'm',
-    /// Whether times are shifted, and then each key's name and fingerprint.
+    /// Twice the database, plus 1 if times are shifted, and then each key's name and fingerprint.
     Fingerprints = b'f',
     Copied = b'c',
     Prepare = b'p',
@@ -165,7 +165,7 @@ impl Filter {
             (Mutation::SystemPut { table, .. } | Mutation::SystemDel { table, .. }, _) => {
                 Ok(CODE_TABLES.contains(&table))
             }
-            _ => bail!("the database was flushed"),
+            _ => bail!("a database was flushed"),
         }
     }
 }

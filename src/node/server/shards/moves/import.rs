@@ -65,11 +65,14 @@ fn set_phase(
     shards.install(exec.server, exec.core, &new)
 }
 
-/// Replies with `number` and the cluster time.
-fn reply(exec: &Exec<'_>, number: i64, out: &mut ReplyBuffer) {
-    out.array(2);
+/// Replies with `number`, the cluster time and any `counts` of keys.
+fn reply(exec: &Exec<'_>, number: i64, counts: Option<String>, out: &mut ReplyBuffer) {
+    out.array(2 + usize::from(counts.is_some()));
     out.int(number);
     out.int(clock::cluster_ms(exec.core) as i64);
+    if let Some(counts) = counts {
+        out.bulk(counts.as_bytes());
+    }
 }
 
 /// Starts an import, and replies with this shard's clock offset.
@@ -92,7 +95,7 @@ pub(in crate::shards) fn begin(
     shard::set_hidden(exec.core, Hidden::default())?;
     set_phase(shards, exec, &own, Phase::Importing)?;
     exec.require_commit();
-    reply(exec, ClockOffset::of(&exec.core.ks).0, out);
+    reply(exec, ClockOffset::of(&exec.core.ks).0, None, out);
     Ok(())
 }
 
@@ -126,7 +129,7 @@ pub(crate) fn imported_mutations<'a>(session: &Session, args: &'a [&'a [u8]]) ->
     }
 }
 
-/// Applies the chunk with this `number`, and replies with the number of imported keys.
+/// Applies the chunk with this `number`, and replies with the numbers of imported keys.
 pub(in crate::shards) fn receive(
     shards: &Shards,
     exec: &mut Exec<'_>,
@@ -148,7 +151,9 @@ pub(in crate::shards) fn receive(
         return Err(NO_ROOM);
     }
 
-    let visible = exec.core.ks.db_size(0).keys as u64 - before.keys;
+    let keyspace = &exec.core.ks;
+    let visible = (0..keyspace.databases()).map(|db| before.visible_keys(keyspace, db));
+    let visible: Vec<usize> = visible.collect();
     let result = match Kind::from_repr(kind).ok_or(MALFORMED)? {
         Kind::Mutations => apply(exec.core, &own, payload),
         Kind::Fingerprints => compare(exec.core, payload),
@@ -157,15 +162,17 @@ pub(in crate::shards) fn receive(
     };
 
     // A chunk that has failed halfway has created keys too.
-    let after = Hidden {
-        keys: exec.core.ks.db_size(0).keys as u64 - visible,
-        chunks: if result.is_ok() {
-            number
-        } else {
-            before.chunks
-        },
+    let mut after = Hidden::default();
+    for db in 0..exec.core.ks.databases() {
+        let visible = visible.get(db as usize).copied().unwrap_or(0);
+        after.set(db, (exec.core.ks.db_size(db).keys - visible) as u64);
+    }
+    after.chunks = if result.is_ok() {
+        number
+    } else {
+        before.chunks
     };
-    shard::set_hidden(exec.core, after)?;
+    shard::set_hidden(exec.core, after.clone())?;
     result?;
 
     exec.wait = exec.core.batch();
@@ -175,7 +182,10 @@ pub(in crate::shards) fn receive(
         exec.wait = 0;
         exec.core.gate.clear();
     }
-    reply(exec, after.keys as i64, out);
+
+    // A source of release 0.5.0 has only database 0, and expects no further counts.
+    let counts = (after.total() > after.count(0)).then(|| after.encode());
+    reply(exec, after.count(0) as i64, counts, out);
     Ok(())
 }
 
@@ -201,16 +211,14 @@ pub(crate) fn free_hidden_keys(server: &Server, core: &mut EngineState) -> bool 
 }
 
 fn apply(core: &mut EngineState, own: &Ownership, payload: &[u8]) -> Result<(), CommandError> {
-    let is_moving = |db: u32, key: &[u8]| db == 0 && own.map.is_moving(slot::of(key));
+    let is_moving = |key: &[u8]| own.map.is_moving(slot::of(key));
     for mutation in Reader::new(payload) {
         let mutation = mutation.map_err(|_| MALFORMED)?;
         match (mutation, mutation.key()) {
-            (Mutation::Rename { to_db, to, .. } | Mutation::Copy { to_db, to, .. }, _)
-                if !is_moving(to_db, to) =>
-            {
+            (Mutation::Rename { to, .. } | Mutation::Copy { to, .. }, _) if !is_moving(to) => {
                 return Err(MALFORMED);
             }
-            (_, Some((db, key))) if is_moving(db, key) => shard::mutate_hidden(core, &mutation)?,
+            (_, Some((_, key))) if is_moving(key) => shard::mutate_hidden(core, &mutation)?,
             (Mutation::SystemPut { table, name, .. } | Mutation::SystemDel { table, name }, _)
                 if CODE_TABLES.contains(&table) =>
             {
@@ -249,11 +257,14 @@ fn needs_code_change(
 
 fn compare(core: &EngineState, mut payload: &[u8]) -> Result<(), CommandError> {
     let rest = &mut payload;
-    let shift = (get_u64(rest).map_err(|_| MALFORMED)? != 0).then(ClockOffset::default);
+    let header = get_u64(rest).map_err(|_| MALFORMED)?;
+    let db = u32::try_from(header >> 1).map_err(|_| MALFORMED)?;
+    let shift = (header & 1 != 0).then(ClockOffset::default);
+
     while !rest.is_empty() {
         let name = get_bytes(rest).map_err(|_| MALFORMED)?;
         let expected = get_u64(rest).map_err(|_| MALFORMED)?;
-        if core.ks.key(0, name).map(|key| fingerprint(key, shift)) != Some(expected) {
+        if core.ks.key(db, name).map(|key| fingerprint(key, shift)) != Some(expected) {
             let slot = slot::of(name);
             return Err(CommandError::text(format!(
                 "ERR the copy of a key in slot {slot} differs from the original"

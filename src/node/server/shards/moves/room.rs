@@ -5,16 +5,16 @@
 
 use std::time::Duration;
 
-use anyhow::{Context, ensure};
+use anyhow::ensure;
 use tokio::time::Instant;
 
 use pontoon_engine::ext::EngineStateExt;
 use pontoon_engine::lock_times::{self, Cause};
+use pontoon_engine::shard::scan_databases;
 use pontoon_engine::slices::{Pacer, Slice};
 use pontoon_engine::{Engine, EngineState, tiering};
 use pontoon_keyspace::Keys;
 use pontoon_keyspace::shard::{self, Move, Ownership, SlotMap};
-use pontoon_net::shard_requests::ShardRequest;
 use pontoon_net::shard_status::{FILL_PERCENT_MAX, Size, Sizes, Status, Usage};
 use pontoon_resp::slot;
 
@@ -41,12 +41,12 @@ pub(super) struct Plan {
 }
 
 pub(in crate::shards) fn usage(core: &EngineState) -> Usage {
-    let database = core.ks.db_size(0);
-    let overhead_bytes = core.memory() - database.bytes;
+    let databases = (0..core.ks.databases()).map(|db| core.ks.db_size(db).bytes);
+    let overhead_bytes = core.memory() - databases.sum::<u64>();
     let bytes = tiering::data_bytes(core) - overhead_bytes;
     let mut usage = Usage {
         stored: Size {
-            keys: database.keys as u64,
+            keys: core.ks.len() as u64,
             bytes,
             resident_bytes: bytes,
         },
@@ -91,7 +91,7 @@ fn measure_slice(core: &mut EngineState, cursor: u64, sizes: &mut [Size]) -> any
     let own = Ownership::of(&core.ks.system);
     let reserve = tiering::is_active(core).then(|| reserve_per_byte(core));
 
-    Ok(core.ks.scan_while(0, cursor, |key| {
+    Ok(scan_databases(&core.ks, cursor, |key| {
         let slot = slot::of(key.name());
         if own.is_none_or(|own| own.owns(slot)) {
             let bytes = key.bytes();
@@ -149,8 +149,13 @@ pub(super) async fn plan(
     // The target thereby learns that an earlier attempt was aborted.
     maps::send(link, engine).await?;
     let (sizes, _) = measure(engine, 0, None).await?;
-    let reply = link.require(ShardRequest::Status).await?;
-    let target: Status = serde_json::from_slice(reply.as_bytes().context("malformed reply")?)?;
+    let target = link.status().await?;
+    let needed = shard::service_version(&engine.locked().await.ks.system);
+    ensure!(
+        target.cluster_version >= needed,
+        "the target lacks cluster version {needed}; upgrade its nodes"
+    );
+
     if map.may_evict && target.evicts_all_keys {
         return Ok(evicting_part(map, next, &sizes, &target));
     }

@@ -24,7 +24,7 @@ use pontoon_keyspace::types::{Limits, Stream};
 use super::backlog::{CHUNK_LEN, CODE_TABLES, Chunk, Filter};
 use crate::Server;
 use crate::limits::REPLICA_SORT_MAX;
-use crate::replicas::scan::{Scan, corrupt, each_key, fixed};
+use crate::replicas::scan::{Databases, Scan, corrupt, each_key, fixed};
 use crate::replicas::{Checkpoint, KeyFile, Scratch};
 
 /// The chunks that may wait between the reading thread and the link.
@@ -127,12 +127,13 @@ impl Encoder {
             }
         }
 
+        let databases = Databases::read(checkpoint)?;
+
         // Keys with elements are sorted into the order of those, so that all cursors move forward.
         let mut owners = Owners::new(REPLICA_SORT_MAX, KeyFile::new(scratch));
         each_key(checkpoint, |name, row| {
             background::step();
-            // Only database 0 has keys, whatever number the store keeps it under.
-            let key = name.get(4..).ok_or_else(corrupt)?;
+            let (db, key) = databases.split(name)?;
             if self.sender.is_closed() {
                 return Err(aborted());
             }
@@ -144,10 +145,10 @@ impl Encoder {
             match generation_of(&kind) {
                 Some(generation) => owners.push(Owner {
                     generation,
-                    row_key: key.to_vec(),
+                    row_key: name.to_vec(),
                     row_value: row.to_vec(),
                 }),
-                None => self.write_short_value(key, &kind, expire_at),
+                None => self.write_short_value(db, key, &kind, expire_at),
             }
         })?;
         owners.finish();
@@ -158,52 +159,58 @@ impl Encoder {
             scratch.check_space()?;
             elements.enter_elements(owner.generation)?;
             let (expire_at, kind) = rows::read_key(&owner.row_value).ok_or_else(corrupt)?;
-            let key = &owner.row_key;
+            let (db, key) = databases.split(&owner.row_key)?;
 
-            self.write_elements(key, &kind, &mut elements)?;
+            self.write_elements(db, key, &kind, &mut elements)?;
             if let Kind::Hash(generation) = kind {
                 times.enter_elements(rows::expiry_generation(generation))?;
-                self.write_field_expiries(key, &mut times)?;
+                self.write_field_expiries(db, key, &mut times)?;
             }
-            self.write_expiry(key, expire_at)
+            self.write_expiry(db, key, expire_at)
         })?;
         self.flush(1)
     }
 
-    fn write_short_value(&mut self, key: &[u8], kind: &Kind<'_>, expire_at: u64) -> io::Result<()> {
+    fn write_short_value(
+        &mut self,
+        db: u32,
+        key: &[u8],
+        kind: &Kind<'_>,
+        expire_at: u64,
+    ) -> io::Result<()> {
         match *kind {
             Kind::Str(value) => self.put(Mutation::StrSet {
-                db: 0,
+                db,
                 key,
                 expire_at,
                 value,
             }),
             Kind::Module(value) => {
-                self.put(Mutation::ModuleSet { db: 0, key, value })?;
-                self.write_expiry(key, expire_at)
+                self.put(Mutation::ModuleSet { db, key, value })?;
+                self.write_expiry(db, key, expire_at)
             }
             _ => Err(corrupt()),
         }
     }
 
-    fn write_expiry(&mut self, key: &[u8], at: u64) -> io::Result<()> {
+    fn write_expiry(&mut self, db: u32, key: &[u8], at: u64) -> io::Result<()> {
         match at {
             0 => Ok(()),
-            _ => self.put(Mutation::Expire { db: 0, key, at }),
+            _ => self.put(Mutation::Expire { db, key, at }),
         }
     }
 
     fn write_elements(
         &mut self,
+        db: u32,
         key: &[u8],
         kind: &Kind<'_>,
         rows: &mut Scan<'_>,
     ) -> io::Result<()> {
-        let db = 0;
         match *kind {
-            Kind::Long { len, .. } => return self.write_long_value(key, len, false, rows),
-            Kind::LongModule { len, .. } => return self.write_long_value(key, len, true, rows),
-            Kind::Stream(_) => return self.write_stream(key, rows),
+            Kind::Long { len, .. } => return self.write_long_value(db, key, len, false, rows),
+            Kind::LongModule { len, .. } => return self.write_long_value(db, key, len, true, rows),
+            Kind::Stream(_) => return self.write_stream(db, key, rows),
             // An empty collection is never stored.
             _ if rows.row().is_none() => return Err(corrupt()),
             _ => {}
@@ -241,15 +248,10 @@ impl Encoder {
         Ok(())
     }
 
-    fn write_field_expiries(&mut self, key: &[u8], rows: &mut Scan<'_>) -> io::Result<()> {
+    fn write_field_expiries(&mut self, db: u32, key: &[u8], rows: &mut Scan<'_>) -> io::Result<()> {
         while let Some((field, at)) = rows.row() {
             let at = u64::from_be_bytes(fixed(at)?);
-            self.put(Mutation::HashExpire {
-                db: 0,
-                key,
-                field,
-                at,
-            })?;
+            self.put(Mutation::HashExpire { db, key, field, at })?;
             rows.advance()?;
         }
         Ok(())
@@ -258,6 +260,7 @@ impl Encoder {
     /// Writes a string, document or filter that is stored in chunks, which omit zeros.
     fn write_long_value(
         &mut self,
+        db: u32,
         key: &[u8],
         len: u64,
         is_module: bool,
@@ -265,7 +268,7 @@ impl Encoder {
     ) -> io::Result<()> {
         // The value gets its full length first, so that it is not copied as it grows.
         let last_byte = Mutation::StrRange {
-            db: 0,
+            db,
             key,
             offset: len - 1,
             bytes: &[0],
@@ -278,14 +281,14 @@ impl Encoder {
             // The first byte of a module's value names its type.
             Some(strings::Chunk { start: 0, bytes }) if is_module => {
                 self.put(Mutation::ModuleSet {
-                    db: 0,
+                    db,
                     key,
                     value: &bytes,
                 })?;
                 self.put(last_byte)
             }
             Some(strings::Chunk { start, bytes }) => self.put(Mutation::StrRange {
-                db: 0,
+                db,
                 key,
                 offset: start as u64,
                 bytes: &bytes,
@@ -301,7 +304,7 @@ impl Encoder {
         write(chunks.finish())
     }
 
-    fn write_stream(&mut self, key: &[u8], rows: &mut Scan<'_>) -> io::Result<()> {
+    fn write_stream(&mut self, db: u32, key: &[u8], rows: &mut Scan<'_>) -> io::Result<()> {
         let limits = Limits::default();
         let mut stream = Stream::new();
         let mut growth = Growth::default();
@@ -315,7 +318,7 @@ impl Encoder {
             if let Some(id) = stream.first() {
                 let fields = stream.remove(id).ok_or_else(corrupt)?;
                 self.put(Mutation::StreamAdd {
-                    db: 0,
+                    db,
                     key,
                     id,
                     fields: &fields,
@@ -323,7 +326,7 @@ impl Encoder {
             }
             rows.advance()?;
         }
-        build_stream((0, key), &stream, &mut |mutation| self.put(mutation))
+        build_stream((db, key), &stream, &mut |mutation| self.put(mutation))
     }
 }
 

@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 
 use pontoon_engine::borrow::{self, MALFORMED, Share, TOO_LARGE, WEIGHT_MAX};
+use pontoon_engine::command::generic::destination_database;
 use pontoon_engine::command::table::{self, Flags};
 use pontoon_engine::command::{Args, CommandError, tracking};
 use pontoon_engine::transactions::tentative;
@@ -127,6 +128,12 @@ pub(crate) fn command<'a, 'b>(words: &'a [&'b [u8]]) -> Option<&'a [&'b [u8]]> {
     }
 }
 
+/// The database from which a command that runs in `db` borrows. COPY runs where its source is, so
+/// it borrows only its destination.
+pub(crate) fn database_of_loan(spec: &table::Spec, args: Args<'_>, db: u32) -> u32 {
+    destination_database(spec, args).unwrap_or(db)
+}
+
 /// The flags that an operation is checked against.
 pub(crate) fn flags(words: Args<'_>) -> Flags {
     match words {
@@ -147,15 +154,21 @@ pub(crate) fn run(
     let words = &op.words[..];
     match words {
         [LEND, keys @ ..] => {
-            let (weight, values) = borrow::lend(exec.core, keys);
+            let mut ctx = exec.core.ctx(exec.session.db);
+            let (weight, values) = borrow::lend(&mut ctx, keys);
+            exec.wait = exec.wait.max(ctx.wait);
             Lent::write(weight, values.bytes(), out);
         }
         [WEIGH, keys @ ..] => {
-            let weights = keys.iter().map(|key| borrow::weight_of(&exec.core.ks, key));
+            let weights = keys
+                .iter()
+                .map(|key| borrow::weight_of(&exec.core.ks, op.db, key));
             Lent::write(weights.sum(), &[], out);
         }
         [OUTLINE, member, keys @ ..] => {
-            Lent::write(0, borrow::outline(exec.core, keys, member).bytes(), out);
+            let mut ctx = exec.core.ctx(exec.session.db);
+            Lent::write(0, borrow::outline(&mut ctx, keys, member).bytes(), out);
+            exec.wait = exec.wait.max(ctx.wait);
         }
         [TRACK, ..] => {
             // The operation has its keys where this command does.
@@ -201,10 +214,11 @@ fn run_with_values(
     let own = Ownership::of(&exec.core.ks.system)
         .cloned()
         .ok_or(MALFORMED)?;
-    exec.session.execution.loan = Some(Box::new(Loan::new(own.clone(), keys)));
+    let db = database_of_loan(resolve(args)?, args, exec.session.db);
+    exec.session.execution.loan = Some(Box::new(Loan::new(own.clone(), db, keys)));
 
     let mark = tentative::begin(exec.core);
-    let installed = borrow::install(exec.core, keys, values);
+    let installed = borrow::install(exec.core, db, keys, values);
     let shares = installed.and_then(|()| run_and_divide(exec, &own, args, call, &mut reply));
     tentative::end(exec.core, mark);
 

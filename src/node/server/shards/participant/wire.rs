@@ -53,6 +53,7 @@ pub(crate) enum OpKind {
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Op<'a> {
     pub kind: OpKind,
+    pub db: u32,
     pub words: Vec<&'a [u8]>,
     /// Set if the operation's command belongs to a script that runs at the coordinator.
     pub call: Option<ScriptCall>,
@@ -224,7 +225,9 @@ impl<'a> Step<'a> {
 
         put_u64(&mut header, self.ops.len() as u64);
         for op in &self.ops {
-            header.push(u8::from(op.kind == OpKind::Custom));
+            // Database 0 thus adds nothing to the encoding of release 0.5.0.
+            let is_custom = op.kind == OpKind::Custom;
+            put_u64(&mut header, u64::from(op.db) << 1 | u64::from(is_custom));
             put_u64(&mut header, op.words.len() as u64);
             if self.clock.is_some() {
                 ScriptCall::encode(op.call, &mut header);
@@ -272,7 +275,8 @@ impl<'a> Step<'a> {
 
         let mut ops = Vec::new();
         for _ in 0..number()? {
-            let kind = if number()? == 0 {
+            let db_and_kind = number()?;
+            let kind = if db_and_kind & 1 == 0 {
                 OpKind::Command
             } else {
                 OpKind::Custom
@@ -280,6 +284,7 @@ impl<'a> Step<'a> {
             let len = number().filter(|len| *len > 0)? as usize;
             ops.push(Op {
                 kind,
+                db: (db_and_kind >> 1).try_into().ok()?,
                 words: words.split_off(..len)?.to_vec(),
                 call: if is_timed {
                     ScriptCall::decode(&mut number)?
@@ -424,6 +429,7 @@ mod tests {
                 locks: vec![(&b"a"[..], Mode::Exclusive)],
                 ops: vec![Op {
                     kind: OpKind::Command,
+                    db: 300,
                     words: vec![&b"get"[..], &b"b"[..]],
                     call: clock.map(|_| call),
                 }],

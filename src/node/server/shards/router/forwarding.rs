@@ -45,7 +45,6 @@ impl Router {
     /// Opens the fast path, unless the session has a state that affects its next data command.
     pub(super) fn allow_forwarding(&mut self, session: &Session) {
         let is_ordinary = session.multi.is_none()
-            && session.db == 0
             && session.reply == ReplyMode::On
             && session.subscriptions.count() == 0
             && !(session.monitor || session.replication.is_replica);
@@ -113,6 +112,7 @@ impl Router {
     ) -> bool {
         let shard = self.map.owner(target.slot);
         if !self.may_forward
+            || session.db != self.db
             || shard == self.shards.number
             || self.is_draining()
             || self.is_full()

@@ -56,6 +56,8 @@ struct Status {
     needs_map: bool,
     /// When the procedure first asked for another map since it last blocked.
     declined_at: Option<Instant>,
+    /// See [`Caller::select`].
+    selected: Option<u32>,
 }
 
 /// Why a call has no reply.
@@ -90,6 +92,16 @@ impl Caller {
     /// The map that the current sessions are tied to.
     pub(crate) fn map(&self) -> Arc<SlotMap> {
         self.sessions.lock().map.clone()
+    }
+
+    /// The database that the client had selected when the procedure started.
+    pub(crate) fn db(&self) -> u32 {
+        self.sessions.lock().db
+    }
+
+    /// Changes the client's database when the procedure ends.
+    pub(crate) fn select(&self, db: u32) {
+        self.status.lock().selected = Some(db);
     }
 
     /// Returns the client's session on `shard`, which may be this node's own.
@@ -206,8 +218,13 @@ impl Running {
         self.status.lock().blocks > 0
     }
 
-    /// The result of a procedure that has ended.
-    pub(super) fn into_reply(self) -> Option<BytesMut> {
+    /// Applies the effects of a procedure that has ended, and returns its result.
+    pub(super) fn finish(self, session: &mut Session) -> Option<BytesMut> {
+        if let Some(db) = self.status.lock().selected {
+            session.db = db;
+            session.publish_info();
+        }
+
         match self.procedure.into_inner() {
             MaybeDone::Done(reply) => reply,
             _ => None,

@@ -1,7 +1,7 @@
 //! The routed sessions of one client, which its router shares with a running procedure.
 //!
-//! Invariant: the current sessions all have the same opening, and so the same map, user and
-//! options. Each shard has at most one.
+//! Invariant: the current sessions all have the same opening, and so the same map, user,
+//! database and options. Each shard has at most one.
 
 use std::sync::Arc;
 use std::task::{Context, Poll};
@@ -25,6 +25,7 @@ pub(super) struct Sessions {
     /// The parts of the opening that a session can change.
     proto: Proto,
     tracking: Option<Options>,
+    pub db: u32,
     /// The client's writes may be acknowledged before their commit.
     pub is_async: bool,
     pub upstreams: Vec<Upstream>,
@@ -39,6 +40,7 @@ impl Sessions {
             opening: Vec::new(),
             proto: Proto::Resp2,
             tracking: None,
+            db: 0,
             is_async: false,
             upstreams: Vec::new(),
         }
@@ -46,20 +48,26 @@ impl Sessions {
 
     /// Retires the sessions if they differ from the client's `session`. If that would only discard
     /// its tracked keys, changes them instead.
-    pub(super) fn follow(&mut self, session: &Session, proto: Proto) {
+    pub(super) fn follow(&mut self, session: &Session, proto: Proto, has_databases: bool) {
+        if session.db != self.db && has_databases {
+            self.select(session);
+        }
+
         // Invalidations are redirected at this node.
         let tracking = session.tracking.options.clone();
         let tracking = tracking.map(|options| Options {
             redirect: 0,
             ..options
         });
-        let opening = self.encode_opening(session, proto, tracking.clone());
+        let opening = self.encode_opening(session, proto, tracking.clone(), session.db);
         if opening == self.opening {
             return;
         }
 
-        let can_change = (tracking.is_some() || self.tracking.is_some())
-            && self.encode_opening(session, self.proto, self.tracking.clone()) == self.opening;
+        let can_change = session.db == self.db
+            && (tracking.is_some() || self.tracking.is_some())
+            && self.encode_opening(session, self.proto, self.tracking.clone(), self.db)
+                == self.opening;
         let [prefix, name] = Step::Track.words();
         let version: &[u8] = if proto == Proto::Resp3 { b"3" } else { b"2" };
         let options = serde_json::to_vec(&tracking).unwrap_or_default();
@@ -72,6 +80,25 @@ impl Sessions {
         self.opening = opening;
         self.proto = proto;
         self.tracking = tracking;
+        self.db = session.db;
+    }
+
+    /// Changes the database of the sessions, which thus keep the keys that they watch and track.
+    fn select(&mut self, session: &Session) {
+        let opening = |db| self.encode_opening(session, self.proto, self.tracking.clone(), db);
+        if opening(self.db) != self.opening {
+            return;
+        }
+        self.opening = opening(session.db);
+        self.db = session.db;
+
+        let [prefix, name] = Step::Select.words();
+        let db = session.db.to_string();
+        for upstream in &mut self.upstreams {
+            if !upstream.notify(&[prefix, name, db.as_bytes()]) {
+                upstream.is_current = false;
+            }
+        }
     }
 
     fn encode_opening(
@@ -79,11 +106,13 @@ impl Sessions {
         session: &Session,
         proto: Proto,
         tracking: Option<Options>,
+        db: u32,
     ) -> Vec<u8> {
         forward::routed_opening(
             session,
             proto,
             tracking,
+            db,
             self.shards.number,
             self.map.version,
         )

@@ -187,16 +187,23 @@ impl Upstream {
         self.calls.push_back(sender);
     }
 
-    /// Sends a request whose reply matters only to [`Upstream::has_caught_up`].
-    pub(super) fn catch_up(&mut self, words: &[&[u8]]) {
+    /// Sends a request whose reply does not matter, if the session can take a call.
+    pub(super) fn notify(&mut self, words: &[&[u8]]) -> bool {
         if !self.is_current || self.owes_parts() {
-            return;
+            return false;
         }
 
         let mut request = Vec::new();
         put_request(&mut request, words);
         self.call(&request, oneshot::channel().0);
-        self.catches_up_at = self.sent;
+        true
+    }
+
+    /// Sends a request whose reply matters only to [`Upstream::has_caught_up`].
+    pub(super) fn catch_up(&mut self, words: &[&[u8]]) {
+        if self.notify(words) {
+            self.catches_up_at = self.sent;
+        }
     }
 
     pub(super) fn has_caught_up(&self) -> bool {
