@@ -96,12 +96,18 @@ impl BoundedSession {
     }
 }
 
+/// Whether SELECT was refused because a service with shards or `redirect` has a node of release
+/// 0.5.0.
+pub(crate) fn has_only_database_0(reply: &str) -> bool {
+    reply.ends_with("in cluster mode") || reply.contains("only database 0")
+}
+
 /// Converts an error reply such as BUSY or LOADING.
 pub(crate) fn unavailable(reply: &str) -> Error {
     let advice = if reply.starts_with("BUSY") {
         "wait for the script, or stop it from a Redis client"
-    } else if reply.ends_with("in cluster mode") {
-        "a service with shards or `redirect` has only database 0"
+    } else if has_only_database_0(reply) {
+        "upgrade the service to use other databases than 0"
     } else {
         "try again shortly"
     };

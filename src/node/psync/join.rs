@@ -1,7 +1,7 @@
 //! Joins the data of a service's shards into one RDB file.
 //!
-//! A shard's file has a [`Preamble`], its keys, and a trailer. The joined file has one preamble,
-//! the keys of all shards as they are, and a new trailer.
+//! A shard's file has a [`Preamble`], its databases, and a trailer. The joined file has one
+//! preamble, the databases of all shards as they are, and a new trailer.
 //!
 //! Invariant: the file has each function library once, because a server refuses it otherwise.
 
@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use anyhow::ensure;
 
 use pontoon_keyspace::rdb::input::Input;
-use pontoon_keyspace::rdb::output::{put_len, put_string};
+use pontoon_keyspace::rdb::output::put_string;
 use pontoon_keyspace::rdb::{Error, kind};
 
 pub use pontoon_keyspace::rdb::crc64::extend as extend_checksum;
@@ -77,7 +77,7 @@ impl Functions {
     }
 }
 
-/// Everything before the first key of a shard's file.
+/// Everything before the first database of a shard's file.
 #[derive(Default)]
 pub struct Preamble {
     /// The encoded length, in bytes.
@@ -87,8 +87,6 @@ pub struct Preamble {
     /// The encoded auxiliary fields.
     fields: Vec<u8>,
     libraries: Vec<Vec<u8>>,
-    keys: u64,
-    expiring: u64,
 }
 
 impl Preamble {
@@ -121,16 +119,6 @@ impl Preamble {
                         .extend(&bytes[start..input.taken() as usize]);
                 }
                 kind::FUNCTION => preamble.libraries.push(input.string()?),
-                kind::SELECT_DB => {
-                    let db = input.count()?;
-                    if db != 0 {
-                        return Err(Error::Corrupt("a shard has a database other than 0"));
-                    }
-                }
-                kind::RESIZE_DB => {
-                    preamble.keys = input.count()?;
-                    preamble.expiring = input.count()?;
-                }
                 _ => {
                     preamble.len = start;
                     return Ok(preamble);
@@ -157,9 +145,6 @@ impl Preamble {
         }
         bytes.extend(functions.encode());
 
-        bytes.extend([kind::SELECT_DB, 0, kind::RESIZE_DB]);
-        put_len(&mut bytes, parts.iter().map(|part| part.keys).sum());
-        put_len(&mut bytes, parts.iter().map(|part| part.expiring).sum());
         Ok(bytes)
     }
 }
@@ -179,15 +164,17 @@ mod tests {
 
     use super::*;
 
-    fn shard_file(dialect: Dialect, library: &str, key: Option<&str>) -> Vec<u8> {
+    fn shard_file(dialect: Dialect, library: &str, key: Option<(u32, &str)>) -> Vec<u8> {
         let mut functions = Functions::default();
         functions.add(library.as_bytes()).unwrap();
 
         let mut writer = Writer::with_dialect(Vec::new(), dialect, &[("ctime", "7")]).unwrap();
         writer.functions(&functions.encode()).unwrap();
-        if let Some(key) = key {
-            writer.database(0, 1, 1).unwrap();
-            writer.key_opened(0, key.as_bytes(), b"\0\x01v", 9).unwrap();
+        if let Some((db, key)) = key {
+            writer.database(db, 1, 1).unwrap();
+            writer
+                .key_opened(db, key.as_bytes(), b"\0\x01v", 9)
+                .unwrap();
         }
         writer.finish().unwrap()
     }
@@ -195,8 +182,8 @@ mod tests {
     #[test]
     fn a_joined_file_has_all_keys_and_each_library_once() {
         let files = [
-            shard_file(Dialect::Redis72, "#!lua name=x", Some("a")),
-            shard_file(Dialect::Redis74, "#!lua name=x", Some("b")),
+            shard_file(Dialect::Redis72, "#!lua name=x", Some((1, "a"))),
+            shard_file(Dialect::Redis74, "#!lua name=x", Some((0, "b"))),
             shard_file(Dialect::Redis72, "#!lua name=y", None),
         ];
         let preambles = files
@@ -217,11 +204,14 @@ mod tests {
         while let Some(item) = reader.next_item().unwrap() {
             match item {
                 Item::Function(code) => names.extend(library_name(&code)),
-                Item::Key(key) if key.expire_at == 9 => names.extend(key.key),
+                Item::Key(key) if key.expire_at == 9 => {
+                    names.push(b'0' + key.db as u8);
+                    names.extend(key.key);
+                }
                 _ => {}
             }
         }
-        assert_eq!(names, b"xyab");
+        assert_eq!(names, b"xy1a0b");
         assert_eq!(reader.version(), 12);
     }
 

@@ -12,7 +12,8 @@ use pontoon_net::tls::files::Pair;
 use pontoon_psync::{Conn, TlsOptions, Uri, open_with_token};
 use pontoon_resp::Value;
 
-pub(crate) const ONLY_DATABASE_0: &str = "with shards or `redirect`, there is only database 0";
+pub(crate) const ONLY_DATABASE_0: &str =
+    "with shards or `redirect`, there is only database 0 until all nodes are upgraded";
 
 /// The location of a service. It is resolved again for each connection.
 #[derive(Default)]
@@ -119,9 +120,14 @@ fn with_certificate_advice(error: anyhow::Error) -> anyhow::Error {
     error.context("the service requires a client certificate; pass --cert FILE with --service")
 }
 
+/// Whether SELECT was refused with this `error` because the service has a node of release 0.5.0.
+pub(crate) fn has_only_database_0(error: &str) -> bool {
+    error.contains("cluster mode") || error.contains("only database 0")
+}
+
 /// The reason why a service lacks database `db`, from the `error` with which it refused SELECT.
 pub(crate) fn missing_database(db: u32, error: &str) -> String {
-    let fix = if error.contains("cluster mode") {
+    let fix = if has_only_database_0(error) {
         ONLY_DATABASE_0
     } else {
         "raise `databases`"

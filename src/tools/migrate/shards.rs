@@ -15,7 +15,7 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 use pontoon_psync::{Conn, Uri};
 use pontoon_resp::{Value, slot};
 
-use crate::service::Service;
+use crate::service::{Service, has_only_database_0};
 
 /// Makes a session see each shard by itself, also where plain clients see one server.
 pub(crate) const CAPA_SHARDS: &[&[u8]] = &[b"CLIENT", b"CAPA", b"SHARDS"];
@@ -25,18 +25,22 @@ pub(crate) struct Shards<'a> {
     service: &'a Service,
     /// The address of each shard; empty if the service has no shards.
     uris: Vec<Uri>,
-    /// Whether a request must stay within one hash slot, and in database 0.
+    /// Whether a request must stay within one hash slot.
     pub has_slots: bool,
+    /// Whether there can be other databases than 0.
+    pub has_databases: bool,
 }
 
 impl<'a> Shards<'a> {
     /// Asks `service` for its shards over `conn`. Fails during a resharding.
     pub(crate) fn discover(service: &'a Service, conn: &mut Conn) -> anyhow::Result<Shards<'a>> {
         let count = settled_count(conn)?;
+        let has_slots = count > 1 || cluster_field(conn, "cluster_enabled")? == Some(1);
         let mut shards = Shards {
             service,
             uris: Vec::new(),
-            has_slots: count > 1 || cluster_field(conn, "cluster_enabled")? == Some(1),
+            has_slots,
+            has_databases: !has_slots || has_databases(conn)?,
         };
         if count == 1 {
             return Ok(shards);
@@ -149,6 +153,16 @@ pub(crate) fn owner(key: &[u8], count: usize) -> usize {
         1 => 0,
         _ => slot::shard_of(slot::of(key), count as u16).into(),
     }
+}
+
+fn has_databases(conn: &mut Conn) -> anyhow::Result<bool> {
+    conn.queue(&[b"SELECT", b"1"]);
+    conn.queue(&[b"SELECT", b"0"]);
+    conn.send()?;
+
+    let reply = conn.reply()?;
+    conn.reply()?;
+    Ok(!reply.as_error().is_some_and(has_only_database_0))
 }
 
 fn cluster_field(conn: &mut Conn, name: &str) -> anyhow::Result<Option<u64>> {

@@ -113,22 +113,59 @@ def test_commands_across_shards_have_the_same_effect(service, new_peer, follow, 
     assert [service.client().fcall("seven", 1, key) for key in KEYS] == [7] * 3
 
 
-def test_other_databases_are_refused(service, new_peer, follow):
+def test_all_databases_are_imported(service, new_peer, follow):
     peer = new_peer()
-    peer.client(db=3).set("key", 1)
-    service.client().set("own", 1)
-    assert "keys in database 3" in import_once(peer.uri, service, "--flush", code=1)
-    assert service.client().get("own") == b"1"
-
-    peer.client().flushall()
-    running = follow(peer.uri, "--flush")
+    for db in (0, 3):
+        peer.client(db=db).mset(dict.fromkeys(KEYS, db))
+    running = follow(peer.uri)
     synchronize(peer, service)
-    peer.client().move("mark", 3)
-    assert "only database 0" in running.wait(1)
+
+    source = peer.client(db=2)
+    source.mset(dict.fromkeys(KEYS, "flushed"))
+    source.flushdb()
+    write_across_shards(source, transaction=False)
+    source.copy("{d}3", "b", destination_db=3, replace=True)
+    peer.client(db=3).append("b", "?")
+    peer.client(db=3).move("b", 4)
+    peer.client().incr("b")
+
+    running.cut_over()
+    assert_same(peer, service)
+
+
+def test_a_swap_of_databases_ends_an_import(service, new_peer, follow):
+    peer = new_peer()
+    running = follow(peer.uri)
+    synchronize(peer, service)
+    peer.client().swapdb(0, 1)
+    assert "has run SWAPDB" in running.wait(1)
+
+
+@pytest.mark.parametrize("write", ["SET {} value", "HSET {} field value"], ids=["SET", "HSET"])
+def test_renames_need_few_round_trips(service, new_peer, follow, write):
+    peer = new_peer()
+    running = follow(peer.uri)
+    synchronize(peer, service)
+    service.client().config_resetstat()
+
+    pipe = peer.client().pipeline(transaction=False)
+    for number in range(2000):
+        pipe.execute_command(*write.format("temporary").split())
+        pipe.rename("temporary", f"key:{number % 30}")
+    pipe.execute()
+    synchronize(peer, service)
+
+    # A stage ends its transactions with EXEC, and reads its inputs with DUMP.
+    calls = service.client().info("commandstats")
+    for name in ("cmdstat_exec", "cmdstat_dump"):
+        assert calls.get(name, {"calls": 0})["calls"] < 100
+    running.cut_over()
+    assert_same(peer, service)
 
 
 def test_redis_loads_an_export_of_all_shards(service, launch, tmp_path):
     fill(service.client())
+    service.client(db=1).mset(dict.fromkeys(KEYS, 1))
     service.client().function_load(LIBRARY)
     file = tmp_path / "export" / "all.rdb"
     file.parent.mkdir()
@@ -263,13 +300,31 @@ def test_a_service_with_shards_is_a_source(service, launch, method):
 
 
 @long
-def test_a_rename_across_the_shards_of_a_source_ends_its_replication(service, new_cluster):
+def test_a_source_with_shards_replicates_commands_across_them(service, new_cluster):
     about, target = service.status(), new_cluster("hobbyist")
-    service.client().set(KEYS[0], 1)
+    client = service.client(db=1)
+    client.rpush(KEYS[0], 1, 2)
+    with following(target) as start:
+        running = start(about["uri"], "--source-ca", about["ca"], "--pause", 1)
+        wait_for("all copies", lambda: b";" in (target.client().get(CHECKPOINT) or b""))
+        client.copy(KEYS[0], KEYS[2], destination_db=2)
+        client.lmove(KEYS[0], KEYS[1])
+        client.rename(KEYS[0], KEYS[2])
+        running.cut_over()
+    assert_same(service, target)
+
+
+@long
+def test_a_large_change_across_the_shards_of_a_source_ends_its_replication(service, new_cluster):
+    about, target = service.status(), new_cluster("hobbyist")
+    # Beside a RENAME, the insertion is replicated as the whole list, which exceeds 16 MiB.
+    client = service.client()
+    client.rpush("{b}list", *[bytes(1 << 20)] * 17, "last")
+    client.set(KEYS[0], 1)
     with following(target) as start:
         running = start(about["uri"], "--source-ca", about["ca"])
         wait_for("all copies", lambda: b";" in (target.client().get(CHECKPOINT) or b""))
-        service.client().rename(KEYS[0], KEYS[1])
+        client.pipeline().linsert("{b}list", "before", "last", 1).rename(*KEYS[:2]).execute()
         assert "--method scan" in running.wait(1)
 
 
@@ -299,6 +354,7 @@ def test_a_console_imports_and_downloads_all_shards(new_console, new_peer, launc
     service_id = console.create("hobbyist", "wide", shards=3)
     service = console.service(service_id)
     fill(peer.client())
+    peer.client(db=1).mset(dict.fromkeys(KEYS[:2], 1))
 
     def download(name):
         file = tmp_path / name / "all.rdb"

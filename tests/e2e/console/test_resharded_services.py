@@ -38,6 +38,30 @@ def assert_fork_is_whole(service, moment):
     return fork
 
 
+@pytest.mark.long
+def test_a_flush_during_a_move_concerns_one_database(new_console):
+    service = filled(new_console(), 2)
+    for db in (1, 2):
+        service.client(db=db).mset(DATA)
+
+    def sizes():
+        listed = service.call("GET", "/data/keys")["databases"]
+        assert [service.client(db=size["db"]).dbsize() for size in listed] == [len(DATA)] * len(
+            listed
+        )
+        return {size["db"]: size["keys"] for size in listed}
+
+    with unavailable_archive(service.console):
+        start_move(service, 1)
+        assert sizes() == dict.fromkeys([0, 1, 2], len(DATA))
+        service.client(db=1).flushdb()
+        assert sizes() == dict.fromkeys([0, 2], len(DATA))
+
+    wait_for("the resharding", lambda: service.call("GET")["resharding"] is None, 120)
+    assert sizes() == dict.fromkeys([0, 2], len(DATA))
+    assert service.client(db=2).mget(list(DATA)) == list(DATA.values())
+
+
 def test_a_fork_within_a_shrink_keeps_its_shards_until_their_slots_have_moved(new_console):
     service = filled(new_console(), 3)
     with unavailable_archive(service.console):

@@ -42,8 +42,8 @@ class Wide:
         assert reply[0] == status, reply
         return reply[1]
 
-    def client(self):
-        return self.shards[0].client()
+    def client(self, **options):
+        return self.shards[0].client(**options)
 
     def wait_connected(self):
         """A shard refuses requests for one that has started late, until it has found that one."""

@@ -13,6 +13,7 @@ use pontoon_resp::Value;
 
 use super::blob;
 use super::shards::owner_of;
+use crate::bounded_session::has_only_database_0;
 use crate::session::{CommandError, execute, no_database};
 
 /// Maximum `COUNT` argument of one scan command.
@@ -109,8 +110,8 @@ impl Database {
             Err(CommandError::Other(reason)) if reason.contains("out of range") => {
                 Err(no_database(number))
             }
-            Err(CommandError::Other(reason)) if reason.contains("cluster mode") => Err(
-                Error::Invalid("a service with shards or `redirect` has only database 0".into()),
+            Err(CommandError::Other(reason)) if has_only_database_0(&reason) => Err(
+                Error::Invalid("this service has only database 0 until it is upgraded".into()),
             ),
             Err(error) => Err(error.into()),
         }

@@ -2,7 +2,12 @@
 //!
 //! Invariant: reading a key's metadata uses only constant-time commands, whatever the key's size.
 
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use futures_util::future::join_all;
 use serde::{Deserialize, Serialize};
+use tokio::time::timeout;
 use utoipa::ToSchema;
 
 use pontoon_console_provisioning::Error;
@@ -16,6 +21,8 @@ use crate::browser::Browser;
 /// The target number of keys or elements on a page. A page can be about twice as long, because all
 /// matches of the last scan step are included.
 pub(crate) const PAGE_LEN: usize = 100;
+/// How long a page of keys waits for the sizes of the databases of one shard.
+const SIZES_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The data type of a key, as TYPE reports it. `json` is `ReJSON-RL`, and `bloom` is `MBbloom--`.
 #[derive(
@@ -198,18 +205,40 @@ impl Browser {
     /// The databases that have keys in the shards `ids`.
     async fn database_sizes(&self, ids: &[String], db: u32) -> Result<Vec<DatabaseSize>, Error> {
         if let [id] = ids {
-            let mut database = Database::open(&self.services, id, db).await?;
-            let info = database.ask(&[b"INFO", b"keyspace"]).await?;
-            return Ok(database_sizes(&String::from_utf8_lossy(bytes(&info))));
+            return self.read_database_sizes(id, db).await;
         }
 
-        // The last observed counts need no shard to be available.
-        let nodes = ids.iter().flat_map(|id| self.services.nodes(id));
-        let primaries = nodes.filter(|node| node.role == "primary");
-        let keys = primaries.map(|node| node.keys).sum();
+        let shards = ids.iter().map(|id| async move {
+            let read = timeout(SIZES_TIMEOUT, self.read_database_sizes(id, db)).await;
+            read.ok().and_then(Result::ok)
+        });
+        let mut totals = BTreeMap::<u32, u64>::new();
+        for (id, sizes) in ids.iter().zip(join_all(shards).await) {
+            // The keys of an unavailable shard were last counted without their databases.
+            let sizes = sizes.unwrap_or_else(|| {
+                let primaries = self
+                    .services
+                    .nodes(id)
+                    .into_iter()
+                    .filter(|node| node.role == "primary");
+                let keys = primaries.map(|node| node.keys).sum();
+                Vec::from_iter((keys > 0).then_some(DatabaseSize { db: 0, keys }))
+            });
+            for size in sizes {
+                *totals.entry(size.db).or_default() += size.keys;
+            }
+        }
         Ok(Vec::from_iter(
-            (keys > 0).then_some(DatabaseSize { db: 0, keys }),
+            totals
+                .into_iter()
+                .map(|(db, keys)| DatabaseSize { db, keys }),
         ))
+    }
+
+    async fn read_database_sizes(&self, id: &str, db: u32) -> Result<Vec<DatabaseSize>, Error> {
+        let mut database = Database::open(&self.services, id, db).await?;
+        let info = database.ask(&[b"INFO", b"keyspace"]).await?;
+        Ok(database_sizes(&String::from_utf8_lossy(bytes(&info))))
     }
 
     /// Returns one key's type, expiry, length and memory use.

@@ -83,7 +83,7 @@ pub(crate) fn run(
         return replicate::resume(&topology, &shards, signals, checkpoint, report);
     }
 
-    if shards.has_slots {
+    if !shards.has_databases {
         check_only_database_0(&topology)?;
     }
 
@@ -111,9 +111,7 @@ fn check_only_database_0(topology: &Topology<'_>) -> anyhow::Result<()> {
     for node in &topology.nodes {
         let databases = control::databases(&mut topology.connect_until_stopped(&node.uri)?)?;
         if let Some(db) = databases.into_keys().find(|db| *db != 0) {
-            bail!(
-                "the source has keys in database {db}, but {ONLY_DATABASE_0}; move or delete them"
-            );
+            bail!("the source has keys in database {db}, but {ONLY_DATABASE_0}");
         }
     }
     Ok(())

@@ -148,15 +148,11 @@ pub(crate) struct Scratch {
 
 impl Scratch {
     pub(crate) fn new(now: u64) -> anyhow::Result<Scratch> {
-        Scratch::with_databases(now, DATABASES_MAX)
-    }
-
-    pub(crate) fn with_databases(now: u64, count: u32) -> anyhow::Result<Scratch> {
         let mut keyspace =
             pontoon_keyspace::new_keyspace(1, Seed::new(rand::random(), rand::random()));
         keyspace.set_cluster_version(version::supported());
 
-        let count = count.to_string();
+        let count = DATABASES_MAX.to_string();
         let databases = Mutation::SystemPut {
             table: Table::Settings as u8,
             name: b"databases",
@@ -260,6 +256,11 @@ impl Scratch {
             Ended::Failed { text, .. } => Err(String::from_utf8_lossy(&text).into_owned()),
             Ended::OutOfTime => Err(format!("the script ran for more than {SCRIPT_RUN_MAX:?}")),
         }
+    }
+
+    /// The memory of all keys.
+    pub(crate) fn bytes(&self) -> u64 {
+        self.engine.keyspace.bytes()
     }
 
     /// A copy of every key, including those that have expired.

@@ -26,8 +26,6 @@ use crate::import::target::Target;
 
 /// Maximum number of transactions that are sent before their replies are read.
 const PIPELINED_MAX: usize = 1024;
-/// Maximum number of commands whose keys are in the importer's memory together.
-const COMPUTED_MAX: usize = 32;
 
 /// Steps that one shard runs atomically.
 struct Transaction {
@@ -115,11 +113,9 @@ impl<'a> Applier<'a> {
         }
         self.run(transactions)?;
 
-        for steps in stage.computed.chunks(COMPUTED_MAX) {
-            keep_alive()?;
-            for (step, reason) in compute::run(steps, self.target, self.report)? {
-                self.skip(step, &reason);
-            }
+        let failures = compute::run(&stage.computed, self.target, self.report, keep_alive)?;
+        for (step, reason) in failures {
+            self.skip(step, &reason);
         }
         keep_alive()
     }
@@ -145,9 +141,21 @@ impl<'a> Applier<'a> {
             }
 
             for pipeline in transactions.chunks_mut(PIPELINED_MAX) {
-                let requests: Vec<_> = pipeline.iter().map(|next| self.queue(next)).collect();
+                let db = common_database(pipeline);
+                if let Some(db) = db {
+                    for conn in self.target.connections() {
+                        conn.queue(&[b"SELECT", db.to_string().as_bytes()]);
+                    }
+                }
+                let requests: Vec<_> = pipeline.iter().map(|next| self.queue(next, db)).collect();
                 for conn in self.target.connections() {
                     conn.send().context(CONNECTION_LOST)?;
+                }
+
+                for conn in self.target.connections().filter(|_| db.is_some()) {
+                    if let Value::Error(error) = read_reply(conn)? {
+                        bail!(error);
+                    }
                 }
                 for (transaction, requests) in pipeline.iter_mut().zip(requests) {
                     self.read_outcome(transaction, &requests)?;
@@ -157,13 +165,14 @@ impl<'a> Applier<'a> {
     }
 
     /// Queues a transaction. Returns the index of the step to which each of its requests belongs.
-    fn queue(&mut self, transaction: &Transaction) -> Vec<Option<usize>> {
+    /// `db` is the selected database, if it is known.
+    fn queue(&mut self, transaction: &Transaction, db: Option<u32>) -> Vec<Option<usize>> {
         let conn = self.target.conn(transaction.shard);
         let changes = transaction.steps.iter().map(|step| &step.change);
         let mut indexes = Vec::new();
 
         conn.queue(&[b"MULTI"]);
-        requests::for_batch(changes, self.has_slots.then_some(0), |words, index| {
+        requests::for_batch(changes, db, |words, index| {
             conn.queue(words);
             indexes.push(index);
         });
@@ -240,6 +249,14 @@ impl<'a> Applier<'a> {
         self.failed.insert(step.origin);
         self.report.skip(step.change.db, &name, reason);
     }
+}
+
+/// Returns the database of all `transactions` if there are several, which then need no SELECT each.
+fn common_database(transactions: &[Transaction]) -> Option<u32> {
+    let steps = transactions.iter().flat_map(|next| &next.steps);
+    let mut databases = steps.map(|step| step.change.db);
+    let first = databases.next().filter(|_| transactions.len() > 1)?;
+    databases.all(|db| db == first).then_some(first)
 }
 
 /// Reads a reply of the service. Fails if it is an error that ends the import.

@@ -52,9 +52,11 @@ const QUIET_PERIOD: Duration = Duration::from_secs(1);
 const EXPIRY_SLACK_MS: i64 = 100;
 
 const INTERRUPTED: &str = "replication was interrupted";
-const SHARD_INTERRUPTED: &str = "replication was interrupted, which a script or a command such as \
-                                 RENAME causes if it spans the source's shards; start over with \
-                                 --flush and --method scan";
+const SHARD_INTERRUPTED: &str = "replication was interrupted, which a change to a value of more \
+                                 than 16 MiB can cause if it spans the source's shards; start \
+                                 over with --flush and --method scan";
+const SWAPPED: &str = "the source has run SWAPDB, which a service with shards or `redirect` does \
+                       not support; start over with --flush";
 
 /// Applies the source's changes to the service.
 pub(crate) struct Follower<'a> {
@@ -270,7 +272,12 @@ impl<'a> Follower<'a> {
         rewrite(&mut change.words);
         requests::make_repeatable(&mut change.words);
         self.shard.report.source_has_indexes |= requests::only_defines_index(&change);
-        if self.shard.session.service.has_slots && !requests::confine_to_database_0(&mut change)? {
+        let service = self.shard.session.service;
+        ensure!(
+            !service.has_slots || !is(&change.words[0], "swapdb"),
+            SWAPPED
+        );
+        if !service.has_databases && !requests::confine_to_database_0(&mut change)? {
             return Ok(());
         }
 

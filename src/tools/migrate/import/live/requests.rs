@@ -8,7 +8,8 @@ use anyhow::ensure;
 
 use pontoon_common::limits::ARGS_MAX;
 use pontoon_engine::command::args::is;
-use pontoon_engine::command::table;
+use pontoon_engine::command::generic::destination_database;
+use pontoon_engine::command::table::{self, Spec};
 use pontoon_keyspace::IMPORT;
 use pontoon_psync::Change;
 use pontoon_resp::number::parse_u64;
@@ -61,9 +62,9 @@ pub(crate) fn runs_script(change: &Change) -> bool {
 pub(crate) fn confine_to_database_0(change: &mut Change) -> anyhow::Result<bool> {
     let name = &change.words[0];
     ensure!(
-        !is(name, "swapdb") && keys_of(change).iter().all(|(db, _)| *db == 0),
-        "the source has used another database with {}, but {ONLY_DATABASE_0}; move or delete \
-         those keys, and start over with --flush",
+        keys_of(change).iter().all(|(db, _)| *db == 0),
+        "the source has used another database with {}, but {ONLY_DATABASE_0}; upgrade \
+         them, and start over with --flush",
         name.escape_ascii()
     );
 
@@ -78,26 +79,22 @@ pub(crate) fn keys_of(change: &Change) -> Vec<KeyName> {
     let Ok(spec) = table::resolve(&args) else {
         return Vec::new();
     };
-    let keys = table::keys(spec, &args);
-    let mut names: Vec<KeyName> = keys
-        .iter()
-        .map(|k| (change.db, args[k.at].to_vec()))
-        .collect();
+    let keys = flagged_keys(change.db, spec, &args);
+    keys.into_iter().map(|(name, _)| name).collect()
+}
 
-    let destination = match (spec.full_name, &args[..]) {
-        ("move", [_, key, db]) => Some((*db, *key)),
-        ("copy", [_, _, key, options @ ..]) => {
-            let db = options.windows(2).rfind(|pair| is(pair[0], "db"));
-            db.map(|pair| (pair[1], *key))
-        }
-        _ => None,
-    };
-    if let Some((db, key)) = destination
-        && let Some(db) = parse_u64(db).and_then(|db| u32::try_from(db).ok())
-    {
-        names.push((db, key.to_vec()));
+/// The keys of a command that runs in database `db`, each with its flags.
+pub(crate) fn flagged_keys(db: u32, spec: &Spec, args: &[&[u8]]) -> Vec<(KeyName, u16)> {
+    let declared = table::keys(spec, args).into_iter();
+    let mut keys = Vec::from_iter(declared.map(|key| ((db, args[key.at].to_vec()), key.flags)));
+
+    match (destination_database(spec, args), &mut keys[..]) {
+        (Some(to_db), [_, ((db, _), _)]) => *db = to_db,
+        // MOVE names its key only once.
+        (Some(to_db), [_]) => keys.push(((to_db, args[1].to_vec()), table::key::OW)),
+        _ => {}
     }
-    names
+    keys
 }
 
 /// A command that affects a whole shard or slot. It cannot be forwarded unchanged, because the

@@ -1,19 +1,22 @@
 //! Arranges a batch of changes for a service whose requests must stay within one hash slot.
+//! Changes of different keys are independent, unless a command names both. A command that spans
+//! slots is split if possible, and otherwise computed by the importer, together with the later
+//! changes of its keys. Only the remaining dependencies need a later [`Stage`], so the number of
+//! commits seldom grows with the number of changes.
 //!
-//! Changes of different slots are independent, unless a command spans slots. Such a command is
-//! split if possible, and otherwise computed by the importer. Only what depends on it waits for a
-//! later [`Stage`], so the number of commits seldom grows with the number of changes.
-//!
-//! **Invariant**: running the stages in order changes each slot in the source's order. This relies
+//! **Invariant**: running the stages in order changes each key in the source's order. This relies
 //! on a source replicating a conditional command, such as MSETNX or SMOVE, only if it took effect.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use pontoon_engine::command::args::is;
-use pontoon_engine::command::table;
+use pontoon_engine::command::handler_of;
+use pontoon_engine::command::table::{self, Flags};
 use pontoon_psync::Change;
 use pontoon_resp::number::parse_u64;
 use pontoon_resp::slot;
+
+use crate::import::live::requests::{self, KeyName};
 
 /// A change of the source, or a part of one.
 pub(super) struct Step {
@@ -43,6 +46,53 @@ impl Step {
 
     pub(super) fn args(&self) -> Vec<&[u8]> {
         self.change.words.iter().map(Vec::as_slice).collect()
+    }
+
+    /// The keys with their flags; none for a command that Pontoon does not have.
+    pub(super) fn keys(&self) -> Vec<(KeyName, u16)> {
+        let args = self.args();
+        let keys =
+            table::resolve(&args).map(|spec| requests::flagged_keys(self.change.db, spec, &args));
+        keys.unwrap_or_default()
+    }
+
+    fn names(&self) -> Vec<KeyName> {
+        match self.role {
+            // Without its element, the command is not valid yet.
+            Role::PushElement => vec![(self.change.db, self.change.words[1].clone())],
+            _ => requests::keys_of(&self.change),
+        }
+    }
+
+    pub(super) fn slots(&self) -> BTreeSet<u16> {
+        let args = self.args();
+        let spec = table::resolve(&args).ok();
+        let keys = spec
+            .into_iter()
+            .flat_map(|spec| table::routed_keys(spec, &args));
+        keys.map(|key| slot::of(args[key.at])).collect()
+    }
+
+    /// Whether the step is a SET whose result does not depend on the old value.
+    pub(super) fn is_plain_set(&self) -> bool {
+        match &self.change.words[..] {
+            [name, _, _] => is(name, "set"),
+            [name, _, _, option, _] => is(name, "set") && is(option, "pxat"),
+            _ => false,
+        }
+    }
+
+    /// Whether the importer can run the step in its memory.
+    fn can_be_computed(&self) -> bool {
+        let spec = table::resolve(&self.args()).ok();
+        self.role == Role::Write
+            && spec.is_some_and(|spec| spec.has(Flags::WRITE) && handler_of(spec).is_some())
+    }
+
+    /// Whether the step spans slots, and cannot be divided among them.
+    fn must_be_computed(&self) -> bool {
+        let args = self.args();
+        self.slots().len() > 1 && split(&args).is_none() && ends_of_move(&args).is_none()
     }
 
     /// Returns another step of the same change.
@@ -83,12 +133,16 @@ pub(super) struct Stage {
 
 pub(super) fn stages(steps: Vec<Step>) -> Vec<Stage> {
     let mut plan = Plan::default();
+    for step in steps.iter().filter(|step| step.must_be_computed()) {
+        plan.computed_keys.extend(step.names());
+    }
+
     steps.into_iter().for_each(|step| plan.add(step));
     plan.stages
 }
 
-/// The last use of a slot.
-#[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+/// The last use of a key.
+#[derive(Clone, Copy)]
 struct Use {
     stage: usize,
     is_computed: bool,
@@ -97,7 +151,9 @@ struct Use {
 #[derive(Default)]
 struct Plan {
     stages: Vec<Stage>,
-    uses: BTreeMap<u16, Use>,
+    uses: BTreeMap<KeyName, Use>,
+    /// The keys of the batch's commands that must be computed.
+    computed_keys: BTreeSet<KeyName>,
     /// The stages before this one are closed, because a later command can use any key.
     first_open: usize,
 }
@@ -105,13 +161,9 @@ struct Plan {
 impl Plan {
     fn add(&mut self, step: Step) {
         let args = step.args();
-        let spec = table::resolve(&args).ok();
-        let keys = spec
-            .into_iter()
-            .flat_map(|spec| table::routed_keys(spec, &args));
-        let slots: BTreeSet<u16> = keys.map(|key| slot::of(args[key.at])).collect();
+        let slots = step.slots();
 
-        if spec.is_some_and(|spec| spec.spans_all_shards()) {
+        if table::resolve(&args).is_ok_and(|spec| spec.spans_all_shards()) {
             self.exclusive_stage().for_all_shards = Some(step);
         } else if !step.sort_patterns().is_empty() {
             self.exclusive_stage().computed.push(step);
@@ -125,25 +177,51 @@ impl Plan {
         } else if let Some((from_left, to_left)) = ends_of_move(&args) {
             self.add_move(&step, from_left, to_left);
         } else {
-            self.add_computed(&slots, step);
+            self.add_computed(step, 0);
         }
     }
 
     /// Adds a step to the earliest possible stage from `stage_min` on, and returns that stage.
     fn add_to_slot(&mut self, slot: u16, step: Step, stage_min: usize) -> usize {
-        let last = self.uses.entry(slot).or_default();
-        let stage = last.stage + usize::from(last.is_computed);
-        let stage = stage.max(stage_min).max(self.first_open);
-        *last = Use {
-            stage,
-            is_computed: false,
+        let keys = step.names();
+        if self.is_cheaper_to_compute(&step, &keys) {
+            return self.add_computed(step, stage_min);
+        }
+
+        let stage = self.record_use(keys, false, stage_min);
+        let transaction = self.stage(stage).by_slot.entry(slot);
+        transaction.or_default().push(step);
+        stage
+    }
+
+    /// Whether the importer has all `keys` of a step in its memory, or would later read the value
+    /// that the step sets.
+    fn is_cheaper_to_compute(&self, step: &Step, keys: &[KeyName]) -> bool {
+        let is_in_memory = |key: &KeyName| {
+            let last = self.uses.get(key);
+            last.is_some_and(|last| last.is_computed && last.stage >= self.first_open)
         };
 
-        self.stage(stage)
-            .by_slot
-            .entry(slot)
-            .or_default()
-            .push(step);
+        match keys {
+            [] => false,
+            [key] if step.is_plain_set() && self.computed_keys.contains(key) => true,
+            _ => keys.iter().all(is_in_memory) && step.can_be_computed(),
+        }
+    }
+
+    /// Returns the earliest stage from `stage_min` on in which `keys` can be used, and records
+    /// that use.
+    fn record_use(&mut self, keys: Vec<KeyName>, is_computed: bool, stage_min: usize) -> usize {
+        // The transactions of a stage run before its computed commands.
+        let earliest = |last: &Use| last.stage + usize::from(last.is_computed && !is_computed);
+        let stages = keys
+            .iter()
+            .filter_map(|key| self.uses.get(key))
+            .map(earliest);
+        let stage = stages.fold(stage_min.max(self.first_open), usize::max);
+
+        let used = Use { stage, is_computed };
+        self.uses.extend(keys.into_iter().map(|key| (key, used)));
         stage
     }
 
@@ -165,16 +243,10 @@ impl Plan {
         self.add_part(step, &[push, destination], Role::PushElement, stage + 1);
     }
 
-    fn add_computed(&mut self, slots: &BTreeSet<u16>, step: Step) {
-        let last = slots.iter().filter_map(|slot| self.uses.get(slot)).max();
-        let stage = last.map_or(0, |last| last.stage).max(self.first_open);
-        let used = Use {
-            stage,
-            is_computed: true,
-        };
-
-        self.uses.extend(slots.iter().map(|slot| (*slot, used)));
+    fn add_computed(&mut self, step: Step, stage_min: usize) -> usize {
+        let stage = self.record_use(step.names(), true, stage_min);
         self.stage(stage).computed.push(step);
+        stage
     }
 
     /// Adds a stage that follows all earlier steps, and precedes all later ones.
@@ -296,14 +368,26 @@ mod tests {
     }
 
     #[test]
-    fn only_the_slots_of_a_computed_command_wait_for_it() {
+    fn later_changes_of_a_computed_key_are_computed_too() {
         assert_eq!(
-            planned("INCR a, COPY a b, RENAME b c, INCR a, INCR d"),
-            [
-                "INCR d, INCR a, compute COPY a b, compute RENAME b c",
-                "INCR a"
-            ]
+            planned("INCR a, COPY a b, RENAME b c, INCR a, INCR d, INCR {a}2"),
+            ["INCR d, INCR a, INCR {a}2, compute COPY a b, compute RENAME b c, compute INCR a"]
         );
+    }
+
+    #[test]
+    fn a_command_that_also_needs_another_key_waits_for_the_next_stage() {
+        assert_eq!(
+            planned("RENAME b a, SMOVE a {a}2 m, INCR {a}2"),
+            ["compute RENAME b a", "SMOVE a {a}2 m, INCR {a}2"]
+        );
+    }
+
+    #[test]
+    fn values_that_are_set_and_renamed_need_one_stage() {
+        let pair = "SET a 1, RENAME a b";
+        assert_eq!(planned(pair), ["compute SET a 1, compute RENAME a b"]);
+        assert_eq!(planned(&[pair; 100].join(", ")).len(), 1);
     }
 
     #[test]
