@@ -69,7 +69,7 @@ const LOST_KEYS: &[&str] = &["scan", "linearizable", "order", "restore"];
 /// The invariants that can be the first to show that a transaction is not atomic or not isolated.
 const TORN: &[&str] = &["whole", "serializable", "expiry"];
 
-const CASES: [Case; 58] = [
+const CASES: [Case; 60] = [
     case("reply-before-sync", &["gate"]),
     case("open-gate", &["gate"]),
     case(
