@@ -65,10 +65,11 @@ pub const RESTORE_DURING_RESHARDING: Restriction = limited(
 );
 
 pub const RESTRICTIONS: &[Restriction] = &[
-    refused(
+    limited(
         Shards,
         Search,
-        "a service with shards has no search indexes, and one with indexes cannot get shards",
+        "search commands cannot be part of a transaction or script, and an index cannot be \
+         TEMPORARY",
     ),
     refused(
         Shards,
@@ -99,8 +100,7 @@ pub const RESTRICTIONS: &[Restriction] = &[
     limited(
         Shards,
         Import,
-        "REPLICAOF is refused, search indexes are not imported, and the service cannot be \
-         resharded during a live import",
+        "REPLICAOF is refused, and the service cannot be resharded during a live import",
     ),
     NAME_WITH_SHARDS,
     RESTORE_DURING_RESHARDING,

@@ -16,6 +16,7 @@ mod database;
 mod query;
 mod queue;
 mod request;
+pub mod shards;
 mod size;
 #[cfg(test)]
 mod tests;

@@ -141,6 +141,18 @@ impl Catalog {
         })
     }
 
+    /// Identifies an index's name and definition on every shard. It is 0 if there is no such index.
+    pub fn checksum(&self, name_or_alias: &[u8]) -> u64 {
+        self.find(name_or_alias).map_or(0, |entry| {
+            xxh3_64_with_seed(&entry.schema.encoded, xxh3_64_with_seed(&entry.name, 0))
+        })
+    }
+
+    pub fn has_temporary_index(&self) -> bool {
+        let mut schemas = self.indexes.iter().map(|entry| &entry.schema);
+        schemas.any(|schema| schema.idle_limit.is_some())
+    }
+
     pub fn state(&self, name_or_alias: &[u8]) -> Option<State> {
         self.find(name_or_alias).ok().map(Entry::state)
     }

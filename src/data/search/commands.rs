@@ -1,21 +1,24 @@
 //! The list of search commands, and the steps that they share.
 
-mod info;
-mod manage;
-mod search;
+pub(crate) mod info;
+pub(crate) mod manage;
+pub(crate) mod search;
 
 use std::cell::Cell;
+use std::time::Duration;
 
 use pontoon_module::{Args, Error};
 use pontoon_resp::ReplyBuffer;
+use roaring::RoaringBitmap;
 
 use crate::arguments::Arguments;
 use crate::budget::Budget;
 use crate::catalog::Entry;
-use crate::host::NOT_READY;
+use crate::host::{NOT_READY, UNFINISHED};
 use crate::limits::{self, ARGUMENTS_MAX};
 use crate::query::{Context, Options};
 use crate::schema::Schema;
+use crate::shards::Round;
 use crate::value::Value;
 use crate::{Catalog, Host, Writer};
 
@@ -89,7 +92,8 @@ pub(crate) fn with_index<T>(
         host.scratch_check(),
     );
     let result = with_entry(entry, host, &budget, options.dialect(), query);
-    entry.uses += u64::from(result.as_ref().err() != Some(&NOT_READY));
+    let is_use = options.round.is_none_or(Round::is_first);
+    entry.uses += u64::from(is_use && result.as_ref().err() != Some(&NOT_READY));
     result
 }
 
@@ -100,8 +104,17 @@ fn with_entry<T>(
     dialect: usize,
     query: impl FnOnce(&Context<'_>) -> Result<T, Error>,
 ) -> Result<T, Error> {
+    let index = entry.searchable().ok_or(NOT_READY)?;
+    let hidden = match host.hidden_slots() {
+        Some(slots) => index.documents.in_slots(&slots, budget)?,
+        None => RoaringBitmap::new(),
+    };
+    let visible = (!hidden.is_empty()).then(|| &index.documents.all - &hidden);
+
     let context = Context {
-        index: entry.searchable().ok_or(NOT_READY)?,
+        index,
+        visible: visible.as_ref().unwrap_or(&index.documents.all),
+        hidden: &hidden,
         index_id: entry.id,
         complete_fields: entry.complete_fields,
         host,
@@ -116,6 +129,19 @@ fn with_entry<T>(
         host.observed_expiry();
     }
     result
+}
+
+/// Finds the documents of other shards, for a command that cannot leave the engine's lock. Such a
+/// command is [`UNFINISHED`] until all keys have been examined.
+fn hidden_in_slices(entry: &Entry, host: &dyn Host) -> Result<RoaringBitmap, Error> {
+    const SLICE: Duration = Duration::from_millis(1);
+
+    let Some((index, slots)) = entry.contents().zip(host.hidden_slots()) else {
+        return Ok(RoaringBitmap::new());
+    };
+    let budget = Budget::new(Some(host.start_timer(Some(SLICE))), host.scratch_check());
+    let hidden = index.documents.in_slots(&slots, &budget);
+    hidden.map_err(|_| UNFINISHED)
 }
 
 /// Writes the reply of FT.SEARCH or FT.AGGREGATE around its `count` rows, each of which has `parts`

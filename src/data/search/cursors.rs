@@ -9,6 +9,8 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use pontoon_module::{Args, Error, command};
+use pontoon_resp::number::parse_u64;
+use pontoon_resp::slot::SHARDS_MAX;
 use pontoon_resp::{Proto, ReplyBuffer};
 
 use crate::arguments::{self, Arguments};
@@ -22,6 +24,14 @@ const NOT_FOUND: Error = Error::new(
 const DEFAULT_COUNT: usize = 1000;
 /// Ids fit in the integers of JavaScript and Lua.
 const ID_BITS: u32 = 52;
+/// An id is odd, and the bits above its lowest one name the shard that has the cursor.
+const SHARD_MASK: u64 = (SHARDS_MAX as u64 - 1) << 1;
+
+/// The shard that has the cursor in the arguments of FT.CURSOR.
+pub fn shard_of_cursor(args: Args<'_>) -> Option<u16> {
+    let id = parse_u64(args.get(3)?)?;
+    Some(((id & SHARD_MASK) >> 1) as u16)
+}
 
 /// The options of WITHCURSOR.
 #[derive(Clone, Copy)]
@@ -142,11 +152,13 @@ impl Cursors {
     pub(crate) fn open(
         &self,
         mut cursor: Cursor,
+        shard: u16,
         host: &dyn Host,
         out: &mut ReplyBuffer,
     ) -> Result<(), Error> {
         // A random id keeps a client from reading another's cursor after a failover.
-        let id = RandomState::new().hash_one(0) >> (u64::BITS - ID_BITS) | 1;
+        let random = RandomState::new().hash_one(0) >> (u64::BITS - ID_BITS);
+        let id = random & !SHARD_MASK | u64::from(shard) << 1 | 1;
         cursor.read(id, host, out)?;
         if cursor.unread() == 0 {
             return Ok(());

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use pontoon_module::{Error, ScratchCheck};
 
-use crate::{Checkpoint, Cursors};
+use crate::{Checkpoint, Cursors, Slots};
 
 pub const TIMED_OUT: Error = Error::new("Timeout limit was reached");
 
@@ -75,6 +75,11 @@ pub trait Host: Source {
 
     /// Returns the checkpoints of the query's earlier call, in the order in which they were saved.
     fn take_checkpoint(&self) -> Option<Checkpoint> {
+        None
+    }
+
+    /// The slots of other shards, while this shard may have keys in them. A query hides those keys.
+    fn hidden_slots(&self) -> Option<Slots> {
         None
     }
 

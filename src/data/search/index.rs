@@ -10,6 +10,7 @@ mod estimate;
 mod extract;
 mod field;
 mod figures;
+mod hidden;
 mod ranges;
 mod tags;
 mod text;
@@ -23,6 +24,7 @@ use smallvec::SmallVec;
 pub(crate) use effort::Effort;
 pub(crate) use field::{FieldIndex, Store};
 pub(crate) use figures::Figures;
+pub use hidden::Slots;
 pub(crate) use ranges::{RangeIndex, key_number, number_key};
 pub(crate) use text::{TextIndex, Token};
 
@@ -124,8 +126,9 @@ impl Index {
                 return outcome = Some(Err(effort));
             }
 
+            let must_move = is_write && id.is_some();
             let id = *id.get_or_insert_with(|| self.documents.insert(key));
-            match self.update(id, extract, is_write) {
+            match self.update(id, extract, must_move) {
                 Ok(()) => outcome = Some(Ok(())),
                 Err(error) => failure = Some(error),
             }
@@ -230,7 +233,7 @@ impl Index {
         })
     }
 
-    fn update(&mut self, id: u32, mut extract: Extract<'_>, is_write: bool) -> Result<(), Error> {
+    fn update(&mut self, id: u32, mut extract: Extract<'_>, must_move: bool) -> Result<(), Error> {
         self.documents.set_score(id, extract.score);
         self.documents.expiry.set_time(id, extract.expire_at);
 
@@ -253,7 +256,7 @@ impl Index {
             };
         }
 
-        if changed && is_write {
+        if changed && must_move {
             self.documents.move_to_end(id);
         }
         Ok(())

@@ -14,6 +14,7 @@ mod parser;
 mod pattern;
 mod proximity;
 mod score;
+mod statistics;
 mod terms;
 mod vector;
 mod words;
@@ -27,6 +28,7 @@ use roaring::RoaringBitmap;
 pub(crate) use context::Context;
 pub(crate) use options::{Options, Parameters};
 pub(crate) use score::Scoring;
+pub(crate) use statistics::{Arrival, Statistics, highest_score};
 pub use vector::Checkpoint;
 pub(crate) use vector::{Extent, VectorRequest};
 
@@ -34,6 +36,7 @@ use crate::arguments::about;
 use crate::geo::Circle;
 use crate::property::{Property, Reader};
 use crate::schema::Schema;
+use crate::shards::Round;
 use crate::value::Value;
 use parser::Parser;
 use proximity::Proximity;
@@ -136,8 +139,12 @@ impl Query {
         options: &Options<'_>,
         context: &Context<'_>,
     ) -> Result<RoaringBitmap, Error> {
+        // The keys of a round are a page of the matches, so they already satisfy INKEYS.
+        let in_keys = options.round.and_then(Round::keys).or(options.in_keys);
+
         // The most common KNN query needs no copies of the set of all documents.
-        if let (Some(search), Kind::All, None) = (self.nearest, &self.root.kind, options.in_keys)
+        if let (Some(search), Kind::All, None) = (self.nearest, &self.root.kind, in_keys)
+            && context.hidden.is_empty()
             && !self.vectors[search].has_expired_candidates(context)
         {
             self.root.matches = self.vectors[search].search(None, context)?;
@@ -146,15 +153,19 @@ impl Query {
 
         let documents = &context.index.documents;
         let mut listed = RoaringBitmap::new();
-        for key in options.in_keys.unwrap_or_default() {
+        for key in in_keys.unwrap_or_default() {
             context.budget.spend_bytes(key.len())?;
-            listed.extend(documents.find(key));
+            listed.extend(
+                documents
+                    .find(key)
+                    .filter(|id| !context.hidden.contains(*id)),
+            );
         }
 
-        let candidates = if options.in_keys.is_some() {
+        let candidates = if in_keys.is_some() {
             &listed
         } else {
-            &documents.all
+            context.visible
         };
         self.root.evaluate(candidates, &mut self.vectors, context)?;
         let matches = context.without_expired(&documents.expiry, self.root.matches.clone())?;

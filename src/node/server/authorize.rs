@@ -126,7 +126,7 @@ pub fn check(
     spec: &'static Spec,
     args: Args<'_>,
 ) -> Result<(), Denied> {
-    if session.login.is_admin {
+    if session.login.is_admin || session.login.is_routed_for_admin {
         return Ok(());
     }
 

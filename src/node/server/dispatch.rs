@@ -380,7 +380,9 @@ impl Request<'_> {
 
     #[inline]
     fn check_arity(&self) -> Result<(), Stop> {
-        if !self.spec.accepts(self.args.len()) {
+        let len = self.args.len();
+        let has_round = || search::is_round(self.session, self.spec) && self.spec.accepts(len - 1);
+        if !self.spec.accepts(len) && !has_round() {
             return Err(CommandError::text(table::wrong_arity(self.spec)).into());
         }
         Ok(())

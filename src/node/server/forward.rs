@@ -203,6 +203,9 @@ struct Capabilities {
     /// See [`Client::routed_from`].
     #[serde(skip_serializing_if = "Option::is_none")]
     routed_from: Option<u16>,
+    /// An admin session has opened this routed session, to search all shards.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    is_routed_for_admin: bool,
     /// See [`Client::is_guest`].
     is_guest: bool,
     is_http: bool,
@@ -221,6 +224,7 @@ impl Capabilities {
             capa_shards: client.capa_shards.load(Relaxed),
             routed_by: 0,
             routed_from: None,
+            is_routed_for_admin: false,
             is_guest: client.is_guest.load(Relaxed),
             is_http: client.is_http(),
             validity: Some(client.credentials.validity()),
@@ -360,6 +364,7 @@ pub(crate) fn routed_opening(
         durability: Some(client.durability.choice()),
         routed_by: version,
         routed_from: Some(origin),
+        is_routed_for_admin: session.login.is_admin,
         ..Capabilities::default()
     };
     capabilities.encode_with(&preamble)
@@ -472,6 +477,7 @@ async fn serve_session(
     capabilities: Capabilities,
 ) {
     let is_routed = capabilities.routed_by != 0;
+    let is_for_admin = is_routed && capabilities.is_routed_for_admin;
     let addr = preamble.addr.clone();
     let laddr = preamble.laddr.clone();
     let clients = &server.clients;
@@ -491,7 +497,7 @@ async fn serve_session(
 
     // Check the allow-list again, because the forwarding node's copy may be out of date. Do so
     // after registering the client, so that a concurrent change of the list cannot miss it.
-    if !server.live.allow.load().allows_client(&client.addr) {
+    if !is_for_admin && !server.live.allow.load().allows_client(&client.addr) {
         clients.remove(client.id);
         tracing::debug!(
             addr = client.addr,
@@ -505,6 +511,7 @@ async fn serve_session(
     }
     capabilities.grant(&client);
     let mut session = Session::new(client);
+    session.login.is_routed_for_admin = is_for_admin;
     let framed = preamble.framed;
     let takes_back = preamble.takes_back;
     session.restore(&server, preamble).await;

@@ -115,6 +115,8 @@ pub struct Login {
     pub pending_since: Option<Instant>,
     /// A certificate has authenticated the session, so ACLs and restrictions do not apply to it.
     pub is_admin: bool,
+    /// This is a routed session of an admin session, so ACLs do not apply to it either.
+    pub is_routed_for_admin: bool,
 }
 
 /// The names that a session subscribes to. Change them through [`Session::subscriptions_mut`].

@@ -13,6 +13,7 @@
 //! - `guests` serves the clients of the service URI at the shards other than 0.
 //! - `gather` makes INFO and similar commands cover all shards. `activity` does so for MONITOR and
 //!   `maxclients`.
+//! - `search` runs search commands on all shards.
 //! - `survey` counts the requests that would fail if a service had shards.
 //!
 //! Shards talk over a `link`, which is one of the `sessions` on another shard's primary, where
@@ -36,6 +37,7 @@ mod requests;
 pub(crate) mod router;
 mod rules;
 pub(crate) mod scripts;
+pub(crate) mod search;
 mod sessions;
 mod status;
 pub(crate) mod survey;

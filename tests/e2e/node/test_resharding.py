@@ -134,8 +134,8 @@ def test_a_conversion_reports_what_would_fail(launch):
     service.client(db=1).set("key", 1)
     assert "database 1" in refusal(service, 2)
     client.flushall()
-    client.execute_command("FT.CREATE", "index", "SCHEMA", "name", "TEXT")
-    assert "index" in refusal(service, 2)
+    client.execute_command("FT.CREATE", "index", "TEMPORARY", 600, "SCHEMA", "name", "TEXT")
+    assert "TEMPORARY" in refusal(service, 2)
     assert not (service.dir / "shard-1").exists()
 
 

@@ -1,11 +1,13 @@
 //! Drops an index with its documents when no client does: a TEMPORARY index that has been idle for
 //! its period, or one whose FT.DROPINDEX DD lost its connection.
 //!
-//! Invariant: only the primary does this, through the same command as a client.
+//! Invariant: only the primary does this, through the same command as a client. A shard never does,
+//! because the other shards could then keep their documents.
 
 use std::time::Instant;
 
 use pontoon_keyspace::indexing;
+use pontoon_keyspace::shard::Ownership;
 use pontoon_resp::{Proto, ReplyBuffer};
 
 use super::commands::{Caller, Step, execute};
@@ -19,6 +21,14 @@ const CLIENT: u64 = u64::MAX;
 /// Runs one slice of such a drop. Returns whether it made progress.
 pub(super) fn run_slice(state: &mut EngineState, now: Instant) -> bool {
     super::stop_waiting(state, CLIENT);
+    if Ownership::of(&state.ks.system).is_some() {
+        // Otherwise an abandoned drop would continue once the service no longer has shards.
+        for indexes in state.indexes.by_slot.values_mut() {
+            indexes.catalog.spare_indexes();
+        }
+        return false;
+    }
+
     let Some((slot, name)) = find_index(state, now) else {
         return false;
     };
@@ -35,6 +45,7 @@ pub(super) fn run_slice(state: &mut EngineState, now: Instant) -> bool {
         is_atomic: false,
         is_slow: false,
         is_continued: false,
+        is_round: false,
     };
     let args = [b"FT.DROPINDEX", &name[..], b"DD"];
     let spec = table::resolve(&args).expect("the command exists");

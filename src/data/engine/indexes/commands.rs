@@ -19,12 +19,12 @@ use pontoon_module::Error;
 use pontoon_resp::ReplyBuffer;
 use pontoon_search::{Catalog, Handler, Host, NOT_READY, UNFINISHED, UNKNOWN_INDEX};
 
-use super::HOLD_MAX;
 use super::database::Database;
 use super::query::{FirstAttempt, Query, Start};
 use super::queue::Need;
 use super::request::Request;
 use super::timer::TimeLimits;
+use super::{HOLD_MAX, shards};
 use crate::command::modules::{to_command_error, to_module_error};
 use crate::command::table::{Flags, Properties, Runner, Spec};
 use crate::command::{Args, CommandError, Ctx, blocking};
@@ -49,6 +49,8 @@ pub struct Caller<'a> {
     pub is_slow: bool,
     /// An earlier attempt of this request ended with [`Step::Unfinished`].
     pub is_continued: bool,
+    /// The last argument is a round of a command that covers all shards.
+    pub is_round: bool,
 }
 
 /// What became of a search command. Only `Done` leaves a reply. After `Wait`, `Slow` and
@@ -96,7 +98,8 @@ pub fn execute(
     state.update_indexes();
     let mut ctx = state.ctx(0);
     (caller.identify)(&mut ctx);
-    let call = Call {
+    let db = ctx.db;
+    let mut call = Call {
         caller,
         spec,
         handler,
@@ -104,6 +107,15 @@ pub fn execute(
         slot: indexing::slot_of(ctx.ks, ctx.db),
         reply_at: out.len(),
     };
+
+    if caller.is_round {
+        if let Err(error) = shards::check_round(state, db, args) {
+            return done((0, Err(error)));
+        }
+        call.handler = pontoon_search::shards::serve;
+        // A Redis replica would not understand the round.
+        state.record.replace_by_changes();
+    }
 
     let started = Instant::now();
     let step = if caller.is_atomic {
@@ -173,6 +185,7 @@ impl Call<'_> {
                 slot: self.slot,
                 index_id: catalog.state(self.args[1]).ok_or(UNKNOWN_INDEX)?.id,
                 now_ms: request.now_ms(),
+                hidden_slots: request.hidden_slots(),
                 records_use: !request.ctx.no_touch && !request.ctx.standby,
                 wait: request.ctx.wait,
             };

@@ -22,7 +22,7 @@ use pontoon_keyspace::{Entry, KeyRef, Keys, evict};
 use pontoon_module::{Error, ScratchCheck};
 use pontoon_resp::{Proto, ReplyBuffer};
 use pontoon_search::{
-    Catalog, Checkpoint, Cursors, Document, Handler, Host, NOT_READY, Source, Timer, Writer,
+    Catalog, Checkpoint, Cursors, Document, Handler, Host, NOT_READY, Slots, Source, Timer, Writer,
 };
 
 use super::database::visit_document;
@@ -62,6 +62,7 @@ pub(super) struct Start {
     pub(super) slot: u32,
     pub(super) index_id: u64,
     pub(super) now_ms: u64,
+    pub(super) hidden_slots: Option<Slots>,
     pub(super) records_use: bool,
     /// The batch that the reply waits for.
     pub(super) wait: u64,
@@ -367,6 +368,10 @@ impl Host for Reader<'_> {
     /// The access was checked when the query started.
     fn check_access(&mut self, _: &[u8], _: bool) -> Result<(), Error> {
         Ok(())
+    }
+
+    fn hidden_slots(&self) -> Option<Slots> {
+        self.query.start.hidden_slots.clone()
     }
 
     fn cursors(&self) -> &Cursors {

@@ -11,11 +11,13 @@ use pontoon_keyspace::mutation::{Mutation, version};
 use pontoon_keyspace::system::Table;
 use pontoon_keyspace::{KeyRef, Keys, SystemTables};
 use pontoon_module::{Error, ScratchCheck};
-use pontoon_search::{Checkpoint, Cursors, Document, Host, Scan, Source, TIMED_OUT, Timer, Writer};
+use pontoon_search::{
+    Checkpoint, Cursors, Document, Host, Scan, Slots, Source, TIMED_OUT, Timer, Writer,
+};
 
-use super::cursor_bytes_max;
 use super::database::Database;
 use super::timer::wall_timer;
+use super::{cursor_bytes_max, shards};
 use crate::command::modules::{check_scratch, to_module_error};
 use crate::command::settings::notify;
 use crate::command::table::Spec;
@@ -110,6 +112,10 @@ impl Host for Request<'_> {
         }
     }
 
+    fn hidden_slots(&self) -> Option<Slots> {
+        shards::hidden_slots(self.ctx.ks)
+    }
+
     fn cursors(&self) -> &Cursors {
         self.cursors
     }
@@ -180,6 +186,8 @@ impl Writer for Request<'_> {
     }
 
     fn put_definition(&mut self, name: &[u8], value: &[u8]) -> Result<(), Error> {
+        shards::check_room_for_definition(self.ctx.ks, name.len() + value.len())?;
+
         let mutation = Mutation::SystemPut {
             table: Table::Indexes as u8,
             name: &indexing::entry_name(self.slot, name),

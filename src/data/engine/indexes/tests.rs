@@ -149,6 +149,7 @@ fn attempt(
         is_atomic: false,
         is_slow,
         is_continued: false,
+        is_round: false,
     };
 
     let mut out = ReplyBuffer::new(Proto::Resp2);

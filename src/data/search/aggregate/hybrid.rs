@@ -11,14 +11,18 @@ use std::time::Instant;
 
 use pontoon_module::{Args, Error, command};
 use pontoon_resp::ReplyBuffer;
+use roaring::RoaringBitmap;
 
 use super::plan::Plan;
+use super::records::{self, Record};
 use super::stage::Pipeline;
 use crate::commands::{Command, split, with_index};
 use crate::index::number_key;
 use crate::limits::CLUSTER_VERSION_OF_ADDITIONS;
 use crate::query::{Context, Query, Scoring};
 use crate::ranking::Ranking;
+use crate::shards::{Encoder, Round};
+use crate::value::Value;
 use crate::{Catalog, Host};
 use request::{COMBINED_SCORE, Fusion, Request};
 
@@ -37,50 +41,81 @@ pub(crate) const FT_HYBRID: Command = command! {
 /// Documents with their scores, the best first.
 type Ranked = Vec<(u32, f64)>;
 
+/// A shard's record starts with the document's score in the text query and in the vector query.
+const SCORES_PER_RECORD: usize = 2;
+
 fn hybrid(
     catalog: &mut Catalog,
     host: &mut dyn Host,
     args: Args<'_>,
     out: &mut ReplyBuffer,
 ) -> Result<(), Error> {
+    hybrid_in(catalog, host, args, None, out)
+}
+
+pub(crate) fn hybrid_in(
+    catalog: &mut Catalog,
+    host: &mut dyn Host,
+    args: Args<'_>,
+    round: Option<&Round<'_>>,
+    out: &mut ReplyBuffer,
+) -> Result<(), Error> {
     let started = Instant::now();
     let ([name], options) = split("ft.hybrid", args)?;
-    let request = Request::parse(options)?;
+    let mut request = Request::parse(options)?;
+    request.aggregation.options.round = round;
     let options = &request.aggregation.options;
 
     with_index(catalog, host, name, options, |context| {
         let mut query = parse_without_knn(request.text, &request, context)?;
-        let matches = query.run(options, context)?;
-        let scoring = Scoring::new(&query, &matches, options, context)?;
-        let by_text = best(
-            matches.iter(),
-            request.window,
-            |id| scoring.score(id),
-            context,
-        )?;
-        let by_vector = similar(&request, context)?;
+        let parts = round.and_then(Round::parts);
+        let (_, records) = records::merge(parts.unwrap_or_default(), context.budget)?;
 
+        let (by_text, by_vector) = if parts.is_some() {
+            let neighbors = request.window.min(request.vector.extent.neighbors_max());
+            let by_text = best_records(&records, 0, request.window, context)?;
+            (by_text, best_records(&records, 1, neighbors, context)?)
+        } else {
+            let Some(matches) = query.run_or_report(true, options, context, out)? else {
+                return Ok(());
+            };
+            let scoring = Scoring::new(&query, &matches, options, context)?;
+            let score = |id| scoring.score(id);
+            let by_text = best(matches.iter(), request.window, score, context)?;
+            (by_text, similar(&request, context)?)
+        };
+
+        // Records are already in insertion order.
         let combined = request.fusion.combine(&by_text, &by_vector);
-        let ranked = best(
-            combined.keys().copied(),
-            usize::MAX,
-            |id| Ok(combined[&id]),
-            context,
-        )?;
-        query.add_scores(request.text_alias, by_text.into_iter().collect(), context)?;
-        query.add_scores(
-            request.vector_alias,
-            by_vector.into_iter().collect(),
-            context,
-        )?;
+        let mut ids: Vec<u32> = combined.keys().copied().collect();
+        ids.sort_by_cached_key(|id| {
+            let sequence = parts
+                .is_none()
+                .then(|| context.index.documents.sequence(*id));
+            (Reverse(number_key(combined[id])), sequence)
+        });
+
+        let scores = [by_text, by_vector].map(BTreeMap::from_iter);
+        query.add_scores(request.text_alias, scores[0].clone(), context)?;
+        query.add_scores(request.vector_alias, scores[1].clone(), context)?;
         query.add_scores(request.combined_alias, combined.clone(), context)?;
         query.add_scores(Some(COMBINED_SCORE), combined, context)?;
 
-        let ids: Vec<u32> = ranked.into_iter().map(|(id, _)| id).collect();
         let mut plan = Plan::new(&request.aggregation, &query, context)?;
-        let scoring = Scoring::new(&query, &matches, options, context)?;
-        let (total, rows) =
-            Pipeline::new(&query, scoring, context, ids.len()).run(&mut plan.stages, &ids)?;
+        let scoring = Scoring::new(&query, &RoaringBitmap::new(), options, context)?;
+        let mut pipeline = Pipeline::new(&query, scoring, context, ids.len());
+        if parts.is_some() {
+            plan.receive(&records, SCORES_PER_RECORD);
+            pipeline.records = &records;
+        } else if round.is_some() {
+            let start = |id, values: &mut Encoder| {
+                for score in scores.iter().map(|scores| scores.get(&id)) {
+                    values.value(&score.map_or(Value::Missing, |score| Value::Number(*score)));
+                }
+            };
+            return records::write(&plan, &pipeline, (ids.len(), &ids), start, out);
+        }
+        let (total, rows) = pipeline.run(&mut plan.stages, &ids)?;
 
         out.map(4);
         out.simple("total_results");
@@ -143,6 +178,25 @@ fn best(
     Ok(ranked
         .map(|(_, id, bits)| (id, f64::from_bits(bits)))
         .collect())
+}
+
+/// Like [`best`], for the score at `position` in the records that have one.
+fn best_records(
+    records: &[Record<'_>],
+    position: usize,
+    count: usize,
+    context: &Context<'_>,
+) -> Result<Ranked, Error> {
+    let mut ranked = Vec::new();
+    for (id, record) in (0..).zip(records) {
+        if let Value::Number(score) = record.value(position, context.budget)? {
+            ranked.push((id, score));
+        }
+    }
+
+    ranked.sort_by_key(|(_, score)| Reverse(number_key(*score)));
+    ranked.truncate(count);
+    Ok(ranked)
 }
 
 impl Fusion {

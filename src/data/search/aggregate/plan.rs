@@ -6,6 +6,7 @@ use pontoon_module::{Args, Error};
 use pontoon_resp::ReplyBuffer;
 
 use super::group::Groups;
+use super::records::Record;
 use super::reducer::Reducer;
 use super::request::{Reduction, Request, Step};
 use super::stage::{Row, Sorter, Stage};
@@ -28,8 +29,10 @@ pub(super) struct Plan<'a> {
     /// The columns that hold a SORTABLE field which is compared in lower case.
     caseless: Vec<usize>,
     parameters: &'a Parameters<'a>,
-    query: &'a Query,
-    context: &'a Context<'a>,
+    /// If there are any, the document of a row is a position among these.
+    records: &'a [Record<'a>],
+    pub(super) query: &'a Query,
+    pub(super) context: &'a Context<'a>,
 }
 
 fn bare(name: &[u8]) -> &[u8] {
@@ -49,6 +52,7 @@ impl<'a> Plan<'a> {
             is_grouped: false,
             caseless: Vec::new(),
             parameters: &request.options.parameters,
+            records: &[],
             query,
             context,
         };
@@ -70,9 +74,51 @@ impl<'a> Plan<'a> {
     /// Writes the names and values of a row that has left the last stage.
     pub(super) fn write_row(&self, out: &mut ReplyBuffer, row: &Row) -> Result<(), Error> {
         let names = self.columns.iter().map(Vec::as_slice);
-        let values: Vec<_> = names.zip(row.values.iter().cloned()).collect();
-        let document = row.document.filter(|_| self.loads_all);
+        let mut values: Vec<_> = names.zip(row.values.iter().cloned()).collect();
+        let mut document = row.document.filter(|_| self.loads_all);
+
+        if let Some(position) = document.take_if(|_| !self.records.is_empty()) {
+            values.retain(|(_, value)| !value.is_missing());
+            let mut fields = self.records[position as usize].fields()?;
+            fields.retain(|(name, _)| values.iter().all(|(other, _)| other != name));
+            values.extend(fields);
+        }
         write_properties(out, &values, document, self.context)
+    }
+
+    pub(super) fn returns_all_fields(&self) -> bool {
+        self.loads_all && !self.is_grouped
+    }
+
+    /// The number of leading stages with which a shard can rule out some of its own rows. After
+    /// KNN there are none, because a row that they drop still displaces a more distant one.
+    pub(super) fn selecting_stages(&self) -> usize {
+        let mut count = 0;
+        for (position, stage) in self.stages.iter().enumerate() {
+            match stage {
+                _ if self.query.nearest.is_some() => break,
+                Stage::Group(_) => break,
+                Stage::Filter { .. } => count = position + 1,
+                Stage::Sort(_) | Stage::Limit { .. } => return position + 1,
+                _ => {}
+            }
+        }
+        count
+    }
+
+    /// Makes the stages read `records` instead of documents, from their value at `position` on.
+    pub(super) fn receive(&mut self, records: &'a [Record<'a>], mut position: usize) {
+        self.records = records;
+        for stage in self
+            .stages
+            .iter_mut()
+            .filter(|stage| stage.reads_document())
+        {
+            if let Stage::Load(column, _) | Stage::Score(column) = *stage {
+                *stage = Stage::Receive(column, position);
+                position += 1;
+            }
+        }
     }
 
     /// How many matches can affect the result.

@@ -7,6 +7,7 @@ use pontoon_module::Error;
 use smallvec::SmallVec;
 
 use super::group::Groups;
+use super::records::Record;
 use crate::budget::Budget;
 use crate::expression::Expression;
 use crate::language::lowercase;
@@ -33,6 +34,8 @@ impl Row {
 pub(super) enum Stage {
     Load(usize, Property),
     Score(usize),
+    /// Takes the value at this position in a shard's record, in place of `Load` or `Score`.
+    Receive(usize, usize),
     Apply(usize, Expression),
     Filter {
         condition: Expression,
@@ -44,6 +47,16 @@ pub(super) enum Stage {
         rows: Range<usize>,
         seen: usize,
     },
+}
+
+impl Stage {
+    /// Whether only the shard that has a row's document can run this stage.
+    pub(super) fn reads_document(&self) -> bool {
+        match self {
+            Stage::Load(_, property) => !matches!(property, Property::Score(_)),
+            stage => matches!(stage, Stage::Score(_)),
+        }
+    }
 }
 
 struct SortColumn {
@@ -98,6 +111,8 @@ pub(super) struct Pipeline<'a> {
     query: &'a Query,
     scoring: Scoring<'a>,
     context: &'a Context<'a>,
+    /// If there are any, the document of a row is a position among these.
+    pub(super) records: &'a [Record<'a>],
     output: Vec<Row>,
     /// The number of matches, or of the rows that left the last GROUPBY or FILTER.
     total: usize,
@@ -114,6 +129,7 @@ impl<'a> Pipeline<'a> {
             query,
             scoring,
             context,
+            records: &[],
             output: Vec::new(),
             total: matches,
         }
@@ -121,7 +137,7 @@ impl<'a> Pipeline<'a> {
 
     /// Returns the total and the rows of the reply.
     pub(super) fn run(
-        mut self,
+        &mut self,
         mut stages: &mut [Stage],
         ids: &[u32],
     ) -> Result<(usize, Vec<Row>), Error> {
@@ -163,7 +179,7 @@ impl<'a> Pipeline<'a> {
                 _ => {}
             }
         }
-        Ok((self.total, self.output))
+        Ok((self.total, mem::take(&mut self.output)))
     }
 
     /// Passes a row on until a stage drops or keeps it, or it reaches the output.
@@ -200,8 +216,9 @@ impl<'a> Pipeline<'a> {
                 .expect("the plan reads no document after GROUPBY")
         };
         let (column, value) = match stage {
-            Stage::Load(column, property) => (*column, self.load(property, id())?),
-            Stage::Score(column) => (*column, Value::Number(self.scoring.score(id())?)),
+            &mut (Stage::Load(column, _) | Stage::Score(column) | Stage::Receive(column, _)) => {
+                (column, self.read(stage, id())?)
+            }
             Stage::Apply(column, expression) => {
                 (*column, expression.evaluate(&row.values, budget)?)
             }
@@ -225,12 +242,18 @@ impl<'a> Pipeline<'a> {
         Ok(true)
     }
 
-    fn load(&self, property: &Property, id: u32) -> Result<Value, Error> {
-        match property {
-            Property::Other(_) if self.context.returns_arrays => {
+    /// The value that a stage takes from a document, or from its record.
+    pub(super) fn read(&self, stage: &Stage, id: u32) -> Result<Value, Error> {
+        match stage {
+            Stage::Load(_, property @ Property::Other(_)) if self.context.returns_arrays => {
                 self.context.read(id, |reader| reader.text(property))
             }
-            _ => self.query.value(property, id, self.context),
+            Stage::Load(_, property) => self.query.value(property, id, self.context),
+            Stage::Score(_) => self.scoring.score(id).map(Value::Number),
+            Stage::Receive(_, position) => {
+                self.records[id as usize].value(*position, self.context.budget)
+            }
+            _ => unreachable!("the stage takes no value from a document"),
         }
     }
 }

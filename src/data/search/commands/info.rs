@@ -2,16 +2,22 @@
 //!
 //! Clients read the start of a field's description by position, so its order must not change.
 
+mod summary;
+
+use std::collections::BTreeSet;
+
 use pontoon_module::{Args, Error, command};
 use pontoon_resp::{Deferred, ReplyBuffer};
 use roaring::RoaringBitmap;
 
-use super::{check_access, exactly, with_index, writer};
+use super::{check_access, exactly, with_index};
 use crate::commands::Command;
 use crate::index::{Figures, Store, Token};
-use crate::query::Options;
+use crate::query::{Context, Options};
 use crate::schema::{Field, FieldType, Schema};
+use crate::shards::{Decoder, PartKind, Round};
 use crate::{Catalog, Host};
+use summary::Summary;
 
 /// Writes a map whose length is not known in advance.
 struct MapWriter<'a> {
@@ -98,37 +104,79 @@ pub(super) fn tag_values(
     args: Args<'_>,
     out: &mut ReplyBuffer,
 ) -> Result<(), Error> {
+    tag_values_in(catalog, host, args, None, out)
+}
+
+pub(crate) fn tag_values_in(
+    catalog: &mut Catalog,
+    host: &mut dyn Host,
+    args: Args<'_>,
+    round: Option<&Round<'_>>,
+    out: &mut ReplyBuffer,
+) -> Result<(), Error> {
     let [name, field] = exactly("ft.tagvals", args)?;
-    with_index(catalog, host, name, &Options::default(), |context| {
-        let field = context
-            .index
-            .schema
-            .find(field)
-            .ok_or(Error::new("No such field"))?;
-        context.require(field)?;
-        let contents = &context.index.fields[field];
-        let Store::Tags(tags) = &contents.store else {
-            return Err(Error::new("Not a tag field"));
+    let options = Options::for_round(round);
+
+    with_index(catalog, host, name, &options, |context| {
+        let tags = match round.and_then(Round::parts) {
+            Some(parts) => merge_tags(parts, context)?,
+            None => own_tags(field, context)?,
         };
-        let live = context.without_expired(&contents.expiry, context.live_documents()?)?;
 
-        let header = out.deferred();
-        let mut count = 0;
-        for term in tags.dictionary.starting_with(b"") {
-            let tag = tags.dictionary.text(term);
-            let postings = tags.dictionary.postings(term);
-            context.budget.spend(postings.len() + tag.len())?;
-
-            let mut found = RoaringBitmap::new();
-            postings.collect(&live, &mut found);
-            if !found.is_empty() {
-                out.bulk(tag);
-                count += 1;
+        if round.is_some_and(Round::is_first) {
+            let mut part = PartKind::Contribution.start();
+            for tag in tags {
+                context.budget.reserve(tag.len())?;
+                part.bytes(tag);
             }
+            out.bulk(&part.0);
+        } else {
+            out.set(tags.len());
+            tags.iter().for_each(|tag| out.bulk(tag));
         }
-        out.end_set(header, count);
         Ok(())
     })
+}
+
+/// The tags that the documents of this shard have in a field, in order.
+fn own_tags<'a>(field: &[u8], context: &Context<'a>) -> Result<Vec<&'a [u8]>, Error> {
+    let index = context.index;
+    let field = index.schema.find(field);
+    let field = field.ok_or(Error::new("No such field"))?;
+    context.require(field)?;
+
+    let contents = &index.fields[field];
+    let Store::Tags(tags) = &contents.store else {
+        return Err(Error::new("Not a tag field"));
+    };
+    let live = context.without_expired(&contents.expiry, context.live_documents()?)?;
+
+    let mut in_use = Vec::new();
+    for term in tags.dictionary.starting_with(b"") {
+        let tag = tags.dictionary.text(term);
+        let postings = tags.dictionary.postings(term);
+        context.budget.spend(postings.len() + tag.len())?;
+
+        let mut found = RoaringBitmap::new();
+        postings.collect(&live, &mut found);
+        if !found.is_empty() {
+            context.budget.reserve(size_of::<&[u8]>())?;
+            in_use.push(tag);
+        }
+    }
+    Ok(in_use)
+}
+
+fn merge_tags<'a>(parts: Args<'a>, context: &Context<'_>) -> Result<Vec<&'a [u8]>, Error> {
+    let mut tags = BTreeSet::new();
+    for part in parts {
+        let mut part = Decoder(part);
+        while !part.is_empty() {
+            context.budget.reserve(2 * size_of::<&[u8]>())?;
+            tags.insert(part.bytes()?);
+        }
+    }
+    Ok(tags.into_iter().collect())
 }
 
 pub(super) const FT_INFO: Command = command! {
@@ -147,6 +195,16 @@ pub(super) fn info(
     args: Args<'_>,
     out: &mut ReplyBuffer,
 ) -> Result<(), Error> {
+    info_in(catalog, host, args, None, out)
+}
+
+pub(crate) fn info_in(
+    catalog: &mut Catalog,
+    host: &mut dyn Host,
+    args: Args<'_>,
+    round: Option<&Round<'_>>,
+    out: &mut ReplyBuffer,
+) -> Result<(), Error> {
     let [name] = exactly("ft.info", args)?;
     // Clients look for one or the other phrase, depending on the server that they were written for.
     let index = catalog.find(name).map_err(|error| {
@@ -157,6 +215,15 @@ pub(super) fn info(
     })?;
     let schema = &index.schema;
     check_access(host, schema, false)?;
+
+    let summary = match round.and_then(Round::parts) {
+        Some(parts) => Summary::merge(parts)?,
+        None => Summary::of(catalog, index, host)?,
+    };
+    if round.is_some_and(Round::is_first) {
+        out.bulk(&summary.encode().0);
+        return Ok(());
+    }
 
     let mut map = MapWriter::new(out);
     map.key("index_name").bulk(&index.name);
@@ -174,29 +241,14 @@ pub(super) fn info(
         write_field(map.out, field);
     }
 
-    let expired = index.contents().map_or(0, |contents| {
-        let times = &contents.documents.expiry.order;
-        times.range(0..=host.now_ms()).count()
-    });
-    if expired > 0 {
-        host.observed_expiry();
-    }
-
-    // This command never waits, so it estimates the effect of the backlog.
-    let figures = index.figures();
-    let documents = figures
-        .documents
-        .saturating_add_signed(index.backlog.documents());
-    let is_indexing = index.is_building() || index.backlog.has_large_documents();
-    map.key("num_docs")
-        .len_int(documents.saturating_sub(expired));
-    write_sizes(&mut map, &figures);
+    let figures = &summary.figures;
+    map.key("num_docs").len_int(summary.documents);
+    write_sizes(&mut map, figures);
     map.key("hash_indexing_failures")
         .int(figures.failures as i64);
-    map.key("indexing").int(is_indexing.into());
-    map.key("percent_indexed")
-        .double(catalog.progress_of(index, writer(host)));
-    map.key("number_of_uses").int(index.uses as i64);
+    map.key("indexing").int(summary.is_indexing.into());
+    map.key("percent_indexed").double(summary.progress);
+    map.key("number_of_uses").int(summary.uses as i64);
     if let Some(words) = &schema.stop_words {
         write_list(map.key("stopwords_list"), words);
     }
@@ -293,7 +345,7 @@ fn write_sizes(map: &mut MapWriter<'_>, figures: &Figures) {
     let Figures {
         records, tokens, ..
     } = *figures;
-    map.key("max_doc_id").int(figures.last_sequence as i64);
+    map.key("max_doc_id").len_int(figures.insertions);
     map.key("num_terms").len_int(figures.terms);
     map.key("num_records").len_int(records);
     map.key("unlinked_vectors")

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use pontoon_module::{Args, Error, command};
 use pontoon_resp::ReplyBuffer;
 
-use super::{check_access, exactly, split, with_entry, writer};
+use super::{check_access, exactly, hidden_in_slices, split, with_entry, writer};
 use crate::arguments;
 use crate::budget::Budget;
 use crate::catalog::{Entry, UNKNOWN_INDEX};
@@ -137,16 +137,16 @@ pub(super) fn drop_index(
     args: Args<'_>,
     out: &mut ReplyBuffer,
 ) -> Result<(), Error> {
-    let ([name], mut options) = split("ft.dropindex", args)?;
-    // As in Redis, the documents of a TEMPORARY index never outlive it.
-    let is_temporary = catalog
-        .find(name)
-        .is_ok_and(|index| index.schema.idle_limit.is_some());
-    let deletes_documents = options.accept("DD") || is_temporary;
-    // Older versions of redis-py send an empty argument in place of an absent option.
-    options.accept("");
-    options.finish()?;
-    remove_index(catalog, writer(host), name, deletes_documents).map(|()| out.ok())
+    delete_documents_only(catalog, host, args)?;
+
+    let host = writer(host);
+    let name = &catalog.find(args[1])?.name;
+    for (alias, _) in catalog.aliases.iter().filter(|(_, target)| *target == name) {
+        host.delete_definition(&Kind::Alias.row_name(alias))?;
+    }
+    host.delete_definition(&Kind::Index.row_name(name))?;
+    out.ok();
+    Ok(())
 }
 
 pub(super) const FT_DROP: Command = command! {
@@ -157,40 +157,58 @@ pub(super) const FT_DROP: Command = command! {
     since: "8.0.0",
     flags: WRITE | DEPRECATED,
     categories: DANGEROUS,
-    run: drop_with_documents,
+    run: drop_index,
 };
 
-/// FT.DROP, the older command, which deletes the documents by default.
-pub(super) fn drop_with_documents(
+/// Returns the index that FT.DROPINDEX or FT.DROP names, and whether its documents are deleted.
+fn parse_drop<'a>(catalog: &Catalog, args: Args<'a>) -> Result<(&'a [u8], bool), Error> {
+    let is_older = args[0].eq_ignore_ascii_case(b"ft.drop");
+    let command = if is_older { "ft.drop" } else { "ft.dropindex" };
+    let ([name], mut options) = split(command, args)?;
+
+    let deletes_documents = if is_older {
+        !options.accept("KEEPDOCS")
+    } else {
+        // As in Redis, the documents of a TEMPORARY index never outlive it.
+        let index = catalog.find(name);
+        options.accept("DD") || index.is_ok_and(|index| index.schema.idle_limit.is_some())
+    };
+
+    // Older versions of redis-py send an empty argument in place of an absent option.
+    options.accept("");
+    options.finish()?;
+    Ok((name, deletes_documents))
+}
+
+/// Does the work of FT.DROPINDEX or FT.DROP that precedes the deletion of the definition.
+pub(crate) fn delete_documents_only(
     catalog: &mut Catalog,
     host: &mut dyn Host,
     args: Args<'_>,
-    out: &mut ReplyBuffer,
 ) -> Result<(), Error> {
-    let ([name], mut options) = split("ft.drop", args)?;
-    let deletes_documents = !options.accept("KEEPDOCS");
-    options.accept("");
-    options.finish()?;
-    remove_index(catalog, writer(host), name, deletes_documents).map(|()| out.ok())
-}
-
-fn remove_index(
-    catalog: &mut Catalog,
-    host: &mut dyn Writer,
-    name: &[u8],
-    deletes_documents: bool,
-) -> Result<(), Error> {
+    let (name, deletes_documents) = parse_drop(catalog, args)?;
     let index = catalog.find_mut(name)?;
     check_access(host, &index.schema, true)?;
-    if deletes_documents {
-        delete_documents(index, host)?;
-    }
 
-    let name = &catalog.find(name)?.name;
-    for (alias, _) in catalog.aliases.iter().filter(|(_, target)| *target == name) {
-        host.delete_definition(&Kind::Alias.row_name(alias))?;
+    if deletes_documents {
+        hidden_in_slices(index, host)?;
+        delete_documents(index, writer(host))?;
     }
-    host.delete_definition(&Kind::Index.row_name(name))
+    Ok(())
+}
+
+/// Refuses a definition that only a service without shards can have.
+pub(crate) fn check_for_shards(args: Args<'_>) -> Result<(), Error> {
+    if let [command, _, options @ ..] = args
+        && command.eq_ignore_ascii_case(b"ft.create")
+        && Schema::parse(options).is_ok_and(|schema| schema.idle_limit.is_some())
+    {
+        return Err(Error::new(
+            "ERR a service with shards has no TEMPORARY indexes; drop the index with \
+             FT.DROPINDEX DD instead",
+        ));
+    }
+    Ok(())
 }
 
 /// Deletes the documents of an index, or a slice of them. The definition is deleted last, so that

@@ -5,6 +5,7 @@
 //! the remaining ties.
 
 mod excerpts;
+pub(crate) mod hits;
 
 use std::cmp::Reverse;
 
@@ -22,6 +23,7 @@ use crate::limits::{self, CLUSTER_VERSION_OF_ADDITIONS, FIELDS_MAX, RESULTS_MAX}
 use crate::property::Property;
 use crate::query::{Context, Options, Query, Scoring};
 use crate::ranking::{Ranking, SortKey};
+use crate::shards::{Decoder, PartKind, Round};
 use crate::value::Value;
 use crate::{Catalog, Host};
 use excerpts::Excerpts;
@@ -83,6 +85,21 @@ impl<'a> Request<'a> {
         Ok(request)
     }
 
+    /// Whether scores decide the order, or appear in the reply.
+    fn needs_scores(&self) -> bool {
+        self.count > 0 && (self.sort_by.is_none() || self.with_scores)
+    }
+
+    fn parts_per_result(&self) -> usize {
+        let extras = [
+            self.with_scores,
+            self.with_payloads,
+            self.with_sort_keys,
+            !self.no_content,
+        ];
+        1 + extras.into_iter().map(usize::from).sum::<usize>()
+    }
+
     fn sort_property(
         &self,
         query: &Query,
@@ -117,22 +134,42 @@ pub(super) fn search(
     args: Args<'_>,
     out: &mut ReplyBuffer,
 ) -> Result<(), Error> {
+    search_in(catalog, host, args, None, out)
+}
+
+pub(crate) fn search_in(
+    catalog: &mut Catalog,
+    host: &mut dyn Host,
+    args: Args<'_>,
+    round: Option<&Round<'_>>,
+    out: &mut ReplyBuffer,
+) -> Result<(), Error> {
     let ([name, text], options) = split("ft.search", args)?;
-    let request = Request::parse(text, options)?;
+    let mut request = Request::parse(text, options)?;
+    request.options.round = round;
 
     let page = with_index(catalog, host, name, &request.options, |context| {
         let mut query = Query::parse(text, &request.options, context)?;
         request.excerpts.check(&context.index.schema)?;
         let sort_by = request.sort_property(&query, context)?;
-        let matches = query.run(&request.options, context)?;
+        let matches =
+            query.run_or_report(request.needs_scores(), &request.options, context, out)?;
+        let Some(matches) = matches else {
+            return Ok(Vec::new());
+        };
+
         let scoring = Scoring::new(&query, &matches, &request.options, context)?;
         let search = Search {
             request: &request,
             query: &query,
             context,
+            is_scored: sort_by.is_none() && !scoring.is_uniform(),
             scoring,
             sort_by,
         };
+        if let Some(round) = round {
+            return search.write_hits(round, &matches, out);
+        }
 
         let mut page = search.rank(&matches, request.offset + request.count)?;
         page.drain(..request.offset.min(page.len()));
@@ -167,9 +204,7 @@ fn explain(
     args: Args<'_>,
     out: &mut ReplyBuffer,
 ) -> Result<(), Error> {
-    let lines = explanation(catalog, host, "ft.explain", args)?;
-    out.verbatim(*b"txt", (lines.join("\n") + "\n").as_bytes());
-    Ok(())
+    explain_in(catalog, host, args, None, out)
 }
 
 pub(super) const FT_EXPLAINCLI: Command = command! {
@@ -181,36 +216,68 @@ pub(super) const FT_EXPLAINCLI: Command = command! {
     cluster_version: CLUSTER_VERSION_OF_ADDITIONS,
     flags: READONLY,
     properties: QUERY,
-    run: explain_in_lines,
+    run: explain,
 };
 
-fn explain_in_lines(
+pub(crate) fn explain_in(
     catalog: &mut Catalog,
     host: &mut dyn Host,
     args: Args<'_>,
+    round: Option<&Round<'_>>,
     out: &mut ReplyBuffer,
 ) -> Result<(), Error> {
-    let lines = explanation(catalog, host, "ft.explaincli", args)?;
-    out.array(lines.len());
-    for line in lines {
-        out.bulk(line.as_bytes());
+    let is_list = args[0].eq_ignore_ascii_case(b"ft.explaincli");
+    let command = if is_list {
+        "ft.explaincli"
+    } else {
+        "ft.explain"
+    };
+    let ([name, text], options) = split(command, args)?;
+    let mut options = Request::parse(text, options)?.options;
+    options.explains = true;
+    options.round = round;
+
+    // The tree is the same on all shards, but each has only some of the terms that it lists.
+    let parts = round.and_then(Round::parts).unwrap_or_default();
+    let mut parts: Vec<_> = parts.iter().map(|part| Decoder(part)).collect();
+    let mut own_part = PartKind::Contribution.start();
+    let mut choose_terms = |terms: Vec<String>| {
+        if !parts.is_empty() {
+            return next_terms(&mut parts);
+        }
+        own_part.count(terms.len());
+        for term in &terms {
+            own_part.bytes(term.as_bytes());
+        }
+        Ok(terms)
+    };
+    let lines = with_index(catalog, host, name, &options, |context| {
+        Query::parse(text, &options, context)?.explain(context, &mut choose_terms)
+    })?;
+
+    if round.is_some() && parts.is_empty() {
+        out.bulk(&own_part.0);
+    } else if is_list {
+        out.array(lines.len());
+        lines.iter().for_each(|line| out.bulk(line.as_bytes()));
+    } else {
+        out.verbatim(*b"txt", (lines.join("\n") + "\n").as_bytes());
     }
     Ok(())
 }
 
-fn explanation(
-    catalog: &mut Catalog,
-    host: &mut dyn Host,
-    command: &str,
-    args: Args<'_>,
-) -> Result<Vec<String>, Error> {
-    let ([name, text], options) = split(command, args)?;
-    let mut options = Request::parse(text, options)?.options;
-    options.explains = true;
-
-    with_index(catalog, host, name, &options, |context| {
-        Query::parse(text, &options, context)?.explain(context)
-    })
+/// Reads the terms that the shards have for the next word of FT.EXPLAIN.
+fn next_terms(parts: &mut [Decoder<'_>]) -> Result<Vec<String>, Error> {
+    let mut terms = Vec::new();
+    for part in parts {
+        for _ in 0..part.count()? {
+            let term = part.text()?;
+            if !terms.contains(&term) {
+                terms.push(term);
+            }
+        }
+    }
+    Ok(terms)
 }
 
 struct Search<'a> {
@@ -218,6 +285,8 @@ struct Search<'a> {
     query: &'a Query,
     context: &'a Context<'a>,
     scoring: Scoring<'a>,
+    /// Whether scores decide the order.
+    is_scored: bool,
     sort_by: Option<Property>,
 }
 
@@ -225,8 +294,8 @@ impl<'a> Search<'a> {
     /// The first `count` matches, in order.
     fn rank(&self, matches: &RoaringBitmap, count: usize) -> Result<Vec<u32>, Error> {
         let context = self.context;
-        let is_scored = self.sort_by.is_none() && !self.scoring.is_uniform();
-        if count == 0 || (!is_scored && self.sort_by.is_none() && self.query.nearest.is_none()) {
+        if count == 0 || (!self.is_scored && self.sort_by.is_none() && self.query.nearest.is_none())
+        {
             return context.oldest(matches, count);
         }
 
@@ -239,11 +308,7 @@ impl<'a> Search<'a> {
         let mut ranking = Ranking::new(count);
         let candidates = leading.as_ref().unwrap_or(matches).iter();
         for id in context.read_ahead(candidates, |&id| Some(id)) {
-            let score = if is_scored {
-                self.scoring.score(id)?
-            } else {
-                0.0
-            };
+            let score = self.ranking_score(id)?;
             let value = self.sort_value(id)?;
             let bytes = value.bytes();
             let key = SortKey::new(value, self.request.descending);
@@ -259,6 +324,14 @@ impl<'a> Search<'a> {
             .into_iter()
             .map(|(_, id)| id)
             .collect())
+    }
+
+    fn ranking_score(&self, id: u32) -> Result<f64, Error> {
+        if self.is_scored {
+            self.scoring.score(id)
+        } else {
+            Ok(0.0)
+        }
     }
 
     fn sort_value(&self, id: u32) -> Result<Value, Error> {
@@ -324,18 +397,26 @@ impl<'a> Search<'a> {
     }
 
     fn write(&self, out: &mut ReplyBuffer, total: usize, page: &[u32]) -> Result<(), Error> {
+        let columns = self.columns()?;
+        let parts = self.request.parts_per_result();
+        write_frame(out, total, page.len(), parts, |out| {
+            let mut ids = self
+                .context
+                .read_ahead(page.iter().copied(), |&id| Some(id));
+            ids.try_for_each(|id| self.write_result(out, &columns, id))
+        })
+    }
+
+    fn write_result(
+        &self,
+        out: &mut ReplyBuffer,
+        columns: &[(&'a [u8], Property)],
+        id: u32,
+    ) -> Result<(), Error> {
         let request = self.request;
         let context = self.context;
-        let columns = self.columns()?;
-        let extras = [
-            request.with_scores,
-            request.with_payloads,
-            request.with_sort_keys,
-            !request.no_content,
-        ];
-        let parts = 1 + extras.into_iter().map(usize::from).sum::<usize>();
 
-        let write_parts = |id, out: &mut ReplyBuffer| {
+        write_row(out, request.parts_per_result(), |out| {
             let key = context.index.documents.key(id);
             context.budget.spend_bytes(key.len())?;
             label(out, "id").bulk(key);
@@ -354,14 +435,9 @@ impl<'a> Search<'a> {
 
             let values = context
                 .budget
-                .scoped(|| self.load_with_excerpts(&columns, id))?;
+                .scoped(|| self.load_with_excerpts(columns, id))?;
             let document = request.returned.is_none().then_some(id);
             write_properties(label(out, "extra_attributes"), &values, document, context)
-        };
-
-        write_frame(out, total, page.len(), parts, |out| {
-            let mut ids = context.read_ahead(page.iter().copied(), |&id| Some(id));
-            ids.try_for_each(|id| write_row(out, parts, |out| write_parts(id, out)))
         })
     }
 

@@ -1,10 +1,14 @@
 //! The keys of an index, with their ids and insertion order.
 //!
-//! Ids are reused, so a separate sequence number records the order.
+//! Ids are reused, so a separate sequence number records the order. It follows the wall clock,
+//! so that it also orders the documents of different shards.
+
+use std::time::{SystemTime, UNIX_EPOCH};
 
 use roaring::RoaringBitmap;
 
 use super::RangeIndex;
+use super::hidden::HiddenCache;
 use crate::collections::{Column, Slab, SortedList, allocation, fingerprint};
 
 struct Record {
@@ -19,7 +23,10 @@ pub(crate) struct Documents {
     scores: Column<f64>,
     key_bytes: usize,
     pub(crate) by_sequence: SortedList,
-    pub(crate) last_sequence: u64,
+    last_sequence: u64,
+    /// How often a document has become the last in the order.
+    pub(crate) insertions: usize,
+    pub(super) hidden: HiddenCache,
     pub(crate) all: RoaringBitmap,
     pub(crate) expiry: RangeIndex,
 }
@@ -63,8 +70,16 @@ impl Documents {
             .find(|&id| self.key(id) == key)
     }
 
+    /// Advances to the current time in microseconds, and by at least one.
+    fn advance_sequence(&mut self) {
+        let now = SystemTime::now().duration_since(UNIX_EPOCH);
+        let now_us = now.map_or(0, |now| now.as_micros() as u64);
+        self.last_sequence = now_us.max(self.last_sequence + 1);
+    }
+
     pub(super) fn insert(&mut self, key: &[u8]) -> u32 {
-        self.last_sequence += 1;
+        self.advance_sequence();
+        self.insertions += 1;
         let id = self.records.insert(Record {
             key: key.into(),
             sequence: self.last_sequence,
@@ -85,13 +100,14 @@ impl Documents {
     }
 
     pub(super) fn move_to_end(&mut self, id: u32) {
-        let record = self.records.get_mut(id);
-        if record.sequence != self.last_sequence {
-            self.by_sequence.remove(record.sequence, id);
-            self.last_sequence += 1;
-            record.sequence = self.last_sequence;
-            self.by_sequence.insert(record.sequence, id);
-        }
+        // Even the last document needs a new number, because another shard may have a later one.
+        let previous = self.sequence(id);
+        self.insertions += usize::from(previous != self.last_sequence);
+        self.advance_sequence();
+
+        self.by_sequence.remove(previous, id);
+        self.by_sequence.insert(self.last_sequence, id);
+        self.records.get_mut(id).sequence = self.last_sequence;
     }
 
     pub(super) fn remove(&mut self, id: u32) {
@@ -99,6 +115,7 @@ impl Documents {
         self.by_fingerprint.remove(fingerprint(&[&record.key]), id);
         self.by_sequence.remove(record.sequence, id);
         self.all.remove(id);
+        self.hidden.remove(id);
         self.scores.take(id);
         self.expiry.set(id, &[]);
         self.key_bytes -= allocation(&record.key);

@@ -5,7 +5,7 @@ use super::{Failure, Index};
 #[derive(Clone, Default)]
 pub(crate) struct Figures {
     pub(crate) documents: usize,
-    pub(crate) last_sequence: u64,
+    pub(crate) insertions: usize,
     pub(crate) failures: u64,
     pub(crate) last_failure: Option<Failure>,
     pub(crate) terms: usize,
@@ -28,7 +28,7 @@ impl Index {
         let documents = self.documents.len();
         let mut figures = Figures {
             documents,
-            last_sequence: self.documents.last_sequence,
+            insertions: self.documents.insertions,
             failures: self.failures,
             last_failure: self.last_failure.clone(),
             bytes: self.bytes,

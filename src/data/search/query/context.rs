@@ -25,6 +25,9 @@ const READ_AHEAD: usize = 64;
 pub(crate) struct Context<'a> {
     pub(crate) index: &'a Index,
     pub(crate) index_id: u64,
+    /// The documents of this shard, and those in the index whose slots another shard owns.
+    pub(crate) visible: &'a RoaringBitmap,
+    pub(crate) hidden: &'a RoaringBitmap,
     /// The number of leading fields that can be searched. FT.ALTER is still filling the others.
     pub(crate) complete_fields: usize,
     pub(crate) host: &'a dyn Host,
@@ -87,8 +90,7 @@ impl<'a> Context<'a> {
     }
 
     pub(crate) fn live_documents(&self) -> Result<RoaringBitmap, Error> {
-        let documents = &self.index.documents;
-        self.without_expired(&documents.expiry, documents.all.clone())
+        self.without_expired(&self.index.documents.expiry, self.visible.clone())
     }
 
     /// Removes the documents in which a field has expired.

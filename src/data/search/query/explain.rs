@@ -7,16 +7,25 @@ use super::{Clause, Context, Kind, Query};
 /// The most terms that are listed for one word or pattern.
 const TERMS_SHOWN: usize = 10;
 
-struct Lines<'a> {
+/// Takes this index's first terms for a word or pattern, and returns those to list.
+type ChooseTerms<'a> = &'a mut dyn FnMut(Vec<String>) -> Result<Vec<String>, Error>;
+
+struct Lines<'a, 'b> {
     context: &'a Context<'a>,
+    choose_terms: ChooseTerms<'b>,
     lines: Vec<String>,
 }
 
 impl Query {
     /// Returns a tree of the clauses, with one on each line.
-    pub(crate) fn explain(&self, context: &Context<'_>) -> Result<Vec<String>, Error> {
+    pub(crate) fn explain(
+        &self,
+        context: &Context<'_>,
+        choose_terms: ChooseTerms<'_>,
+    ) -> Result<Vec<String>, Error> {
         let mut lines = Lines {
             context,
+            choose_terms,
             lines: Vec::new(),
         };
         match self.nearest {
@@ -34,7 +43,7 @@ impl Query {
     }
 }
 
-impl Lines<'_> {
+impl Lines<'_, '_> {
     fn add(&mut self, depth: usize, text: &str) -> Result<(), Error> {
         let line = "  ".repeat(depth) + text;
         self.context
@@ -56,7 +65,10 @@ impl Lines<'_> {
             Kind::Or(children) => ("UNION".into(), &children[..]),
             Kind::Not(child) => ("NOT".into(), std::slice::from_ref(&**child)),
             Kind::Optional(_) => ("OPTIONAL".into(), clause.children()),
-            _ => return self.add(depth, &(self.leaf(&clause.kind, label) + &weight)),
+            _ => {
+                let leaf = self.leaf(&clause.kind, label)?;
+                return self.add(depth, &(leaf + &weight));
+            }
         };
 
         self.add(depth, &format!("{operator} {{"))?;
@@ -66,13 +78,18 @@ impl Lines<'_> {
         self.add(depth, &format!("}}{weight}"))
     }
 
-    fn leaf(&self, kind: &Kind, label: &str) -> String {
-        match kind {
+    fn leaf(&mut self, kind: &Kind, label: &str) -> Result<String, Error> {
+        Ok(match kind {
             Kind::All => "<WILDCARD>".into(),
             Kind::Words(terms) => {
-                let mut shown = terms.describe(self.context);
-                let listed: Vec<_> = shown.by_ref().take(TERMS_SHOWN).collect();
-                let more = shown.next().map_or("", |_| " ...");
+                let first = terms.describe(self.context).take(TERMS_SHOWN + 1);
+                let mut listed = (self.choose_terms)(first.collect())?;
+                let more = if listed.len() > TERMS_SHOWN {
+                    " ..."
+                } else {
+                    ""
+                };
+                listed.truncate(TERMS_SHOWN);
                 format!("TEXT {label} => {{{}{more}}}", listed.join(" "))
             }
             Kind::Tags(_) => format!("TAG {label}"),
@@ -81,6 +98,6 @@ impl Lines<'_> {
             Kind::Missing(_) => format!("MISSING {label}"),
             Kind::Vector(_) => format!("VECTOR {label}"),
             _ => "<empty>".into(),
-        }
+        })
     }
 }

@@ -9,6 +9,7 @@ use super::proximity::Proximity;
 use super::score::Scorer;
 use crate::arguments::{self, Arguments};
 use crate::language::{Language, word_len};
+use crate::shards::Round;
 
 #[derive(Default)]
 pub(crate) struct Parameters<'a>(BTreeMap<&'a [u8], &'a [u8]>);
@@ -38,6 +39,8 @@ impl<'a> Parameters<'a> {
 
 #[derive(Default)]
 pub(crate) struct Options<'a> {
+    /// Present if the query covers several shards.
+    pub(crate) round: Option<&'a Round<'a>>,
     pub(crate) dialect: Option<usize>,
     /// Whether clauses remember their text, for FT.EXPLAIN.
     pub(crate) explains: bool,
@@ -57,6 +60,13 @@ pub(crate) struct Options<'a> {
 }
 
 impl<'a> Options<'a> {
+    pub(crate) fn for_round(round: Option<&'a Round<'a>>) -> Options<'a> {
+        Options {
+            round,
+            ..Options::default()
+        }
+    }
+
     pub(crate) fn dialect(&self) -> usize {
         self.dialect.unwrap_or(1)
     }

@@ -5,9 +5,11 @@
 
 use pontoon_module::Error;
 use roaring::RoaringBitmap;
+use smallvec::SmallVec;
 
 use super::proximity::{positions, shortest_span};
-use super::terms::{Role, Terms, WORD_ROLES, postings};
+use super::statistics::{Statistics, Subject};
+use super::terms::{Role, Terms, WORD_ROLES, postings, word};
 use super::{Clause, Context, Kind, Options, Query};
 use crate::arguments;
 
@@ -33,6 +35,14 @@ pub(super) enum Scorer {
 }
 
 impl Scorer {
+    /// Whether the score of a word depends on other documents.
+    pub(super) fn needs_statistics(self) -> bool {
+        !matches!(
+            self,
+            Scorer::DisMax | Scorer::DocumentScore | Scorer::Hamming
+        )
+    }
+
     pub(super) fn parse(name: &[u8]) -> Result<Scorer, Error> {
         let scorers = [
             ("BM25STD", Scorer::Bm25),
@@ -61,6 +71,9 @@ pub(crate) struct Scoring<'a> {
     scorer: Scorer,
     payload: &'a [u8],
     context: &'a Context<'a>,
+    /// The counts of all shards, which replace those of this index.
+    statistics: Option<&'a Statistics>,
+    documents: f64,
     average_length: f64,
     /// The highest score, by which BM25STD.NORM divides.
     highest: f64,
@@ -88,24 +101,50 @@ impl<'a> Scoring<'a> {
         context: &'a Context<'a>,
     ) -> Result<Scoring<'a>, Error> {
         let index = context.index;
-        let lengths = context
-            .texts()
-            .map(|(field, text)| text.token_count as f64 * index.schema.fields[field].weight);
+        let statistics = options.round.and_then(|round| round.statistics.as_ref());
+        let count = |subject| statistics.and_then(|statistics| statistics.get(subject));
+
+        if statistics.is_some() {
+            for (clause, terms) in query.words().into_iter().enumerate() {
+                for role in WORD_ROLES {
+                    let documents = count(Subject::Word(clause, role));
+                    terms.set_document_count(role, documents.unwrap_or(0));
+                }
+            }
+        }
+
+        let documents = count(Subject::Documents).unwrap_or(index.documents.len()) as f64;
+        let lengths = context.texts().map(|(field, text)| {
+            let tokens = match statistics {
+                Some(_) => count(Subject::Tokens(field)).unwrap_or(0),
+                None => text.token_count,
+            };
+            tokens as f64 * index.schema.fields[field].weight
+        });
         let mut scoring = Scoring {
             root: &query.root,
             scorer: options.scorer,
             payload: options.payload,
             context,
-            average_length: ratio(lengths.sum(), index.documents.len() as f64),
+            statistics,
+            documents,
+            average_length: ratio(lengths.sum(), documents),
             highest: 1.0,
         };
 
         if scoring.scorer == Scorer::Bm25Normalized {
-            scoring.highest = matches.iter().try_fold(0.0, |highest, id| {
-                scoring.score(id).map(|score| score.max(highest))
-            })?;
+            scoring.highest = match options.round {
+                Some(round) => round.highest_score.unwrap_or(1.0),
+                None => scoring.highest_among(matches)?,
+            };
         }
         Ok(scoring)
+    }
+
+    pub(super) fn highest_among(&self, matches: &RoaringBitmap) -> Result<f64, Error> {
+        matches.iter().try_fold(0.0, |highest, id| {
+            self.score(id).map(|score| score.max(highest))
+        })
     }
 
     /// Whether all matches certainly have the same score.
@@ -188,18 +227,24 @@ impl<'a> Scoring<'a> {
     }
 
     fn terms(&self, terms: &Terms, profile: &Profile) -> Result<f64, Error> {
-        let mut score = 0.0;
+        let mut expansions = SmallVec::<[f64; 8]>::new();
         let mut frequencies = [0.0; WORD_ROLES.len()];
         terms.each_hit(profile.id, self.context, |field, role, tokens| {
             let frequency = tokens.len() as f64 * self.context.index.schema.fields[field].weight;
             if role == Role::Expansion {
-                let documents = postings(self.context, field, tokens[0].term).len();
-                score = self.combine_alternatives(score, self.term(frequency, documents, profile));
+                let documents = self.documents_with(field, tokens[0].term);
+                expansions.push(self.term(frequency, documents, profile));
             } else {
                 frequencies[role as usize] += frequency;
             }
             Ok(())
         })?;
+
+        // Terms come in the order of their ids, which differs between nodes. It must not affect the
+        // rounding, or equal documents would not tie.
+        expansions.sort_unstable_by(f64::total_cmp);
+        let combine = |score, part: &f64| self.combine_alternatives(score, *part);
+        let mut score = expansions.iter().fold(0.0, combine);
 
         for (role, frequency) in WORD_ROLES.into_iter().zip(frequencies) {
             if frequency > 0.0 {
@@ -210,9 +255,17 @@ impl<'a> Scoring<'a> {
         Ok(score)
     }
 
+    /// The number of documents that have a term in a field.
+    fn documents_with(&self, field: usize, term: u32) -> usize {
+        let of_all_shards = self.statistics.and_then(|statistics| {
+            statistics.get(Subject::Expansion(field, word(self.context, field, term)))
+        });
+        of_all_shards.unwrap_or_else(|| postings(self.context, field, term).len())
+    }
+
     /// The score of a term that occurs in `documents` documents.
     fn term(&self, frequency: f64, documents: usize, profile: &Profile) -> f64 {
-        let total = self.context.index.documents.len() as f64;
+        let total = self.documents;
         let documents = documents as f64;
         let coarse_rarity = || (1.0 + (total + 1.0) / documents).log2().floor();
 

@@ -120,11 +120,24 @@ impl Terms {
             let mut found = RoaringBitmap::new();
             for (list, _) in self.lists(context).filter(|(_, other)| *other == role) {
                 context.budget.spend(list.len())?;
-                list.collect(&context.index.documents.all, &mut found);
+                list.collect(context.visible, &mut found);
             }
             count.set(found.len() as u32);
         }
         Ok(count.get() as usize)
+    }
+
+    /// Replaces a [`Terms::document_count`] by that of all shards.
+    pub(super) fn set_document_count(&self, role: Role, count: usize) {
+        self.document_counts[role as usize].set(count as u32);
+    }
+
+    /// The fields and ids of the terms that have matched a pattern.
+    pub(super) fn expansions(&self) -> impl Iterator<Item = (usize, u32)> {
+        self.fields.iter().flat_map(|(field, terms)| {
+            let expansions = terms.iter().filter(|(_, role)| *role == Role::Expansion);
+            expansions.map(move |(term, _)| (*field, *term))
+        })
     }
 
     /// Visits the field, role and occurrences of each of these terms that a document contains.

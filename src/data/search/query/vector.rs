@@ -38,6 +38,16 @@ impl VectorRequest<'_> {
     }
 }
 
+impl Extent {
+    /// The most results that a search can have.
+    pub(crate) fn neighbors_max(self) -> usize {
+        match self {
+            Extent::Nearest(count) => count,
+            Extent::Radius(_) => usize::MAX,
+        }
+    }
+}
+
 pub(super) struct VectorSearch {
     /// The property under which results have their distance.
     pub(super) name: Option<Vec<u8>>,
@@ -210,6 +220,12 @@ impl VectorSearch {
 }
 
 impl Query {
+    /// The most matches that this query's KNN search leaves, if it has one.
+    pub(crate) fn neighbors_max(&self) -> usize {
+        let search = self.nearest.map(|search| &self.vectors[search]);
+        search.map_or(usize::MAX, |search| search.extent.neighbors_max())
+    }
+
     /// Makes a vector search run on the matches of this query. Returns the search's position.
     pub(crate) fn add_vector_search(
         &mut self,

@@ -378,7 +378,9 @@ impl<'a> Call<'a> {
             core.rollback(self.savepoint);
             outcome.wait = 0;
         }
-        if session.should_count() && !session.client.is_shard.load(Relaxed) {
+        let is_internal =
+            session.client.is_shard.load(Relaxed) || search::is_round(session, self.spec);
+        if session.should_count() && !is_internal {
             self.server.stats.count_error(error.as_str().as_bytes());
         }
         out.truncate(self.reply_at);
@@ -641,6 +643,15 @@ pub fn count_unblocked(
     command: CommandId,
     delivery: &BlockedReply,
 ) {
+    // The client's node counts a search on all shards, but does not know how long it has run here.
+    if let Some(ran) = &delivery.ran
+        && let [args @ .., _round] = &ran.args[..]
+        && search::is_round(session, command.spec())
+    {
+        let args: SmallVec<[&[u8]; 8]> = args.iter().map(|arg| &arg[..]).collect();
+        return log_if_slow(server, core, session, command.spec(), &args, ran.took);
+    }
+
     // Only a step of a transaction across shards blocks under the name of EXEC.
     if Share::of(server, session, command.spec(), &[]) != Share::Call
         || command.spec().control == Control::Exec

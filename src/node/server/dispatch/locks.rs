@@ -9,16 +9,17 @@ use std::time::Duration;
 use smallvec::SmallVec;
 use tokio::time::Instant;
 
-use pontoon_engine::EngineState;
 use pontoon_engine::command::table::{self, Control, Flags, Properties, Routing, Spec};
 use pontoon_engine::command::{Args, CommandError};
 use pontoon_engine::region::{self, visibility};
 use pontoon_engine::transactions::LOCKED;
 use pontoon_engine::transactions::queue::{self, Admission, Claim, Purpose};
+use pontoon_engine::{EngineState, indexes};
 use pontoon_keyspace::locks::{self, Locks, Mode};
 
 use super::{Action, Delay, DispatchResult, Request, Stop};
 use crate::Session;
+use crate::shards::search;
 
 /// How long a request waits for locks.
 const WAIT_MAX: Duration = Duration::from_secs(10);
@@ -123,9 +124,9 @@ pub(super) fn declares_all_keys(spec: &Spec) -> bool {
 }
 
 fn purpose_of(spec: &Spec) -> Purpose {
-    if spec.has_property(Properties::FLUSHES) {
+    if spec.has_property(Properties::FLUSHES) || search::is_drop(spec) {
         Purpose::Flush
-    } else if spec.spans_all_shards() && spec.has(Flags::READONLY) {
+    } else if (spec.spans_all_shards() || indexes::handles(spec)) && spec.has(Flags::READONLY) {
         Purpose::Scan
     } else {
         Purpose::Use

@@ -97,6 +97,12 @@ fn must_delay_write(core: &EngineState, session: &Session, flags: Flags, args: A
     may_write && indexes::must_delay_write(core, session.db, args)
 }
 
+/// Whether a command is a round of a search on all shards, and so has one more argument. A router
+/// sends a search command in no other form; see `shards::search`.
+pub(super) fn is_round(session: &Session, spec: &Spec) -> bool {
+    indexes::handles(spec) && session.client.is_routed() && !session.execution.is_nested
+}
+
 /// What the dispatcher must do after a search command.
 pub(super) enum Outcome {
     Done {
@@ -125,6 +131,7 @@ pub(super) fn execute(
         is_atomic: session.execution.is_nested,
         is_slow: session.attempts.search.is_slow,
         is_continued: session.attempts.search.is_continued,
+        is_round: is_round(session, spec),
     };
     let step = indexes::execute(core, &caller, spec, args, out);
 

@@ -39,9 +39,6 @@ const FLUSH_WAIT_MAX: Duration = Duration::from_secs(3);
 
 pub const CROSS_SLOT: CommandError =
     CommandError::new("CROSSSLOT Keys in request don't hash to the same slot");
-const NO_SEARCH: CommandError = CommandError::new(
-    "ERR search is not supported on a service with shards; use a service without shards",
-);
 const NO_MAP: CommandError =
     CommandError::new("CLUSTERDOWN this shard waits for the slot maps of all other shards");
 pub(crate) const OTHER_DATABASE: CommandError =
@@ -312,6 +309,10 @@ impl Request<'_> {
         }
 
         let sender = self.check_sender(own)?;
+        if indexes::handles(self.spec) && sender != Sender::Router {
+            return self.route_search();
+        }
+
         let reach = match sender {
             Sender::ClusterClient => self.reach_of_cluster_client()?,
             Sender::PlainClient | Sender::Router => {
@@ -331,6 +332,21 @@ impl Request<'_> {
             self.await_handover(shards, own, reach)?;
         }
         self.check_destination(shards, own, sender, reach)
+    }
+
+    /// Leaves a search command to the router, even for a cluster client, since it needs all shards.
+    #[cold]
+    fn route_search(&self) -> Result<(), Obstacle> {
+        if self.session.multi.is_some() {
+            return Err(ALL_SHARDS.into());
+        }
+        if !self.core.is_primary() {
+            return Err(Stop::Retry(DispatchResult::NeedsPrimary).into());
+        }
+
+        self.check_subscriber()?;
+        self.check_stream_client(self.spec.flags)?;
+        Err(Stop::Retry(DispatchResult::NeedsProcedure(shards::search::start)).into())
     }
 
     /// Whether the request has a script that reaches undeclared keys of other shards.
@@ -555,6 +571,10 @@ pub(super) fn check_cluster_mode(
         return None;
     }
     let has_shards = Ownership::of(&core.ks.system).is_some();
+    if has_shards && indexes::handles(spec) && !super::search::is_round(session, spec) {
+        return Some(ALL_SHARDS);
+    }
+
     let has_patterns = matches!(spec.routing, Routing::Patterns(_));
     refusal(
         spec,
@@ -575,6 +595,6 @@ fn refusal(
         Routing::Patterns(error_of) if has_shards && is_confined => {
             error_of(args).map(CommandError::new)
         }
-        _ => (has_shards && indexes::handles(spec)).then_some(NO_SEARCH),
+        _ => None,
     }
 }

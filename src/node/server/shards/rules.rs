@@ -1,4 +1,5 @@
-//! Keeps the users and settings, together called the rules, equal on all shards.
+//! Keeps the users and settings, together called the rules, equal on all shards. The definitions of
+//! search indexes travel with them.
 //!
 //! Shard 0 holds the rules, and every change runs there. Each other primary copies them once a
 //! second, and at once when the shard that received a change asks it to.
@@ -20,10 +21,10 @@ use pontoon_engine::command::table::{Properties, Spec};
 use pontoon_engine::command::{Args, CommandError, blocking};
 use pontoon_engine::ext::EngineStateExt;
 use pontoon_engine::{EngineState, durability, tiering};
-use pontoon_keyspace::SystemTables;
 use pontoon_keyspace::mutation::{Mutation, version};
 use pontoon_keyspace::shard::Ownership;
 use pontoon_keyspace::system::Table;
+use pontoon_keyspace::{SystemTables, indexing};
 use pontoon_net::shard_requests::ShardRequest;
 use pontoon_resp::{ReplyBuffer, Value};
 
@@ -60,11 +61,12 @@ struct Copier {
     /// The holder's version of the rules that were copied last.
     version: Vec<u8>,
     /// The versions of this node's tables after that copy.
-    own_versions: [u64; 2],
+    own_versions: [u64; 3],
 }
 
-fn table_versions(core: &EngineState) -> [u64; 2] {
-    debug::RULE_TABLES.map(|table| core.ks.system.table(table).version())
+fn table_versions(core: &EngineState) -> [u64; 3] {
+    let [users, settings] = debug::RULE_TABLES;
+    [users, settings, Table::Indexes].map(|table| core.ks.system.table(table).version())
 }
 
 pub(super) fn are_too_large(core: &EngineState) -> bool {
@@ -126,25 +128,69 @@ fn sets(command: Args<'_>, setting: &str) -> bool {
 
 /// Replies with a version, the cluster version and the two tables, or with null if the rules still
 /// have the `known` version.
+///
+/// If there are indexes, the reply is a pair of that and their definitions. Release 0.5.0 refuses
+/// such a pair, so a shard that runs it gets no slots.
 pub(super) fn write(
     exec: &mut Exec<'_>,
     known: &[u8],
     out: &mut ReplyBuffer,
 ) -> Result<(), CommandError> {
     // The tables' versions are unique only within a process.
-    let [users, settings] = table_versions(exec.core);
-    let version = format!("{}/{users}/{settings}", exec.server.live.run_id);
+    let [users, settings, indexes] = table_versions(exec.core);
+    let version = format!("{}/{users}/{settings}/{indexes}", exec.server.live.run_id);
     if version.as_bytes() == known {
         out.null();
         return Ok(());
     }
 
-    let needed = NEEDED_VERSION_MAX.min(exec.core.ks.system.cluster_version());
-    debug::write_rules(exec, &version, &[needed.into()], out)
+    if exec.core.ks.system.table(Table::Indexes).size().0 == 0 {
+        let needed = NEEDED_VERSION_MAX.min(exec.core.ks.system.cluster_version());
+        return debug::write_rules(exec, &version, &[needed.into()], out);
+    }
+
+    out.array(2);
+    debug::write_rules(exec, &version, &[version::SHARDED_SEARCH.into()], out)?;
+    write_definitions(exec.core, out);
+    Ok(())
+}
+
+/// Writes the database, name and value of each definition. Rows are stored under a number that
+/// SWAPDB may have changed on this shard alone.
+fn write_definitions(core: &EngineState, out: &mut ReplyBuffer) {
+    out.array(3 * core.ks.system.table(Table::Indexes).size().0);
+    for (slot, definitions) in indexing::definitions(&core.ks) {
+        for (name, value) in definitions {
+            out.int(indexing::database_in(&core.ks, slot).into());
+            out.bulk(name);
+            out.bulk(value);
+        }
+    }
+}
+
+/// Makes the definitions equal to the `words` from [`write_definitions`].
+fn install_definitions(core: &mut EngineState, words: &[Value]) -> anyhow::Result<()> {
+    let mut rows = Vec::new();
+    for definition in words.chunks(3) {
+        let [Value::Int(db), Value::Bulk(name), Value::Bulk(value)] = definition else {
+            bail!("shard {HOLDER} sent malformed definitions of indexes");
+        };
+        let slot = indexing::slot_of(&core.ks, u32::try_from(*db)?);
+        rows.push((indexing::entry_name(slot, name), value));
+    }
+
+    let wanted = rows.iter().map(|(name, value)| (&name[..], &value[..]));
+    replace_table(core, Table::Indexes, &wanted.collect())
+        .map_err(|error| anyhow!("{}", error.as_str()))
 }
 
 /// Makes the tables equal to those in a `reply` from [`write`], and returns its version.
 pub(super) fn install(core: &mut EngineState, reply: &Value) -> anyhow::Result<Vec<u8>> {
+    let (reply, definitions) = match reply.as_slice() {
+        Some([rules, Value::Array(definitions)]) => (rules, &definitions[..]),
+        _ => (reply, &[][..]),
+    };
+
     let Some(
         [
             Value::Bulk(version),
@@ -168,6 +214,8 @@ pub(super) fn install(core: &mut EngineState, reply: &Value) -> anyhow::Result<V
         let entries = entries.with_context(|| format!("shard {HOLDER} sent malformed rules"))?;
         replace_table(core, table, &entries).map_err(|error| anyhow!("{}", error.as_str()))?;
     }
+
+    install_definitions(core, definitions)?;
 
     config::adopt_changes(core);
     core.make_room();
@@ -267,7 +315,7 @@ impl Shards {
             let error = synced.await.err()?;
             tracing::warn!(
                 shard = number,
-                "a change of users or settings is late: {error:#}"
+                "a change of users, settings or indexes is late: {error:#}"
             );
             Some(format!("shard {number}"))
         };
@@ -282,6 +330,23 @@ impl Shards {
              available",
             late.join(", ")
         )))
+    }
+
+    /// Has every shard copy the definitions of indexes. A shard that fails to do so gives no wrong
+    /// answer, because each query checks its definition.
+    pub(super) async fn spread_definitions(&self) {
+        let _turn = self.rules.changing.lock().await;
+        let _ = self.sync_everywhere().await;
+    }
+
+    /// Like [`Shards::spread_definitions`], but shares the work among the queries that have met an
+    /// outdated copy. The shards of a standby region get their definitions from the source.
+    pub(super) async fn repair_definitions(&self) {
+        match self.rules.changing.try_lock() {
+            Ok(_turn) if !self.is_standby_region().await => drop(self.sync_everywhere().await),
+            Ok(_) => {}
+            Err(_) => drop(self.rules.changing.lock().await),
+        }
     }
 
     /// Copies the rules regularly while this node is a primary.

@@ -3,11 +3,10 @@
 use std::sync::atomic::Ordering::Relaxed;
 
 use pontoon_engine::region::{self, Role};
-use pontoon_engine::{EngineState, tiering};
+use pontoon_engine::{EngineState, indexes, tiering};
 use pontoon_keyspace::mutation::version;
 use pontoon_keyspace::region::Pairing;
 use pontoon_keyspace::shard::{self, Ownership, SlotMap};
-use pontoon_keyspace::system::Table;
 use pontoon_keyspace::{Keys, SystemTables};
 use pontoon_net::shard_status::{MapSummary, Standby, Status};
 use pontoon_resp::slot;
@@ -83,9 +82,7 @@ pub(super) fn obstacles(exec: &Exec<'_>) -> Vec<String> {
             "database {db} has keys, but shards have only database 0; move or delete them"
         ));
     }
-    if keyspace.system.table(Table::Indexes).size().0 > 0 {
-        found.push("the service has search indexes, which shards do not support; drop them".into());
-    }
+    found.extend(indexes::shards::obstacle(exec.core).map(String::from));
     if super::rules::are_too_large(exec.core) {
         found.push(super::rules::TOO_LARGE.into());
     }

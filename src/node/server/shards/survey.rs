@@ -11,7 +11,7 @@ use parking_lot::Mutex;
 
 use pontoon_engine::command::table::{self, Control, Flags, Routing, Spec, key};
 use pontoon_engine::command::{Args, CommandError};
-use pontoon_engine::{EngineState, borrow};
+use pontoon_engine::{EngineState, borrow, indexes};
 use pontoon_net::shard_status::Survey;
 use pontoon_resp::slot;
 
@@ -63,7 +63,9 @@ pub(crate) fn late_refusal(
     spec: &Spec,
     args: Args<'_>,
 ) -> Option<CommandError> {
-    if session.multi.is_some() && (rules::is_change(spec) || gather::needs_replies(spec, args)) {
+    let covers_all_shards =
+        rules::is_change(spec) || gather::needs_replies(spec, args) || indexes::handles(spec);
+    if session.multi.is_some() && covers_all_shards {
         return Some(ALL_SHARDS);
     }
 

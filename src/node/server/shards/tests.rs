@@ -88,16 +88,15 @@ fn commands_that_would_need_other_shards_are_refused() {
         ("sort d by {a}*", "-ERR BY option"),
         ("sort d by {d*}", "-ERR BY option"),
         ("sort_ro d limit 0 1 get *{d}", "-ERR GET option"),
-        (
-            "ft.create index schema title text",
-            "-ERR search is not supported",
-        ),
         ("debug populate 10", "-ERR this command is not supported"),
         ("select 1", "-ERR SELECT is not allowed"),
     ] {
         let reply = shell.run(command);
         assert!(reply.starts_with(error), "{command}: {reply}");
     }
+
+    let script = shell.run("eval \"return redis.call('ft._list')\" 0");
+    assert!(script.contains("covers all shards"), "{script}");
 
     let sorted = shell.run("sort d by {d}weight* get # get {d}*->field");
     assert!(!sorted.starts_with('-'), "{sorted}");

@@ -22,6 +22,7 @@ use crate::Session;
 use crate::conn::shrink_if_empty;
 use crate::pending_replies::PendingReplies;
 use crate::session::{Attempts, ReplyMode};
+use crate::shards::speaks_cluster;
 
 /// The command and the slot of a request that can take the fast path.
 #[derive(Clone, Copy)]
@@ -50,7 +51,8 @@ impl Router {
             && session.subscriptions.count() == 0
             && !(session.monitor || session.replication.is_replica);
 
-        self.may_forward = is_ordinary;
+        // A cluster client has a router only for its searches, and is redirected for keys.
+        self.may_forward = is_ordinary && !speaks_cluster(&self.server, session);
         self.policy_version = self.server.live.policy_version.load(Relaxed);
         self.rules = session.login.identity.rules();
     }
