@@ -88,7 +88,7 @@ fn render(caller: &SessionUser, form: &FormState) -> Response {
                 div.fields {
                     (form.select("shards", "shards", "Shards", (1..=SHARDS_MAX).map(|n| (n, n)))
                         .hint("Each shard has the plan's nodes and memory. With more than one, \
-                               there is no search and only database 0. You can change \
+                               there is only database 0. You can change \
                                the number later."))
                     (form.select("version", VERSION_SETTING, "Reported Redis version", VERSIONS)
                         .hint("The commands are always the same, but libraries such as coredis \

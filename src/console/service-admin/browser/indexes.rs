@@ -4,6 +4,9 @@
 //! - A query transfers only key names, so its reply is small whatever the documents' size.
 //! - Dropping an index never deletes keys.
 
+use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
+
 use serde::Serialize;
 use utoipa::ToSchema;
 
@@ -16,6 +19,7 @@ use super::database::{
 };
 use super::edit::Refusal;
 use super::keys::{DataType, KeySummary, PAGE_LEN};
+use super::shards::owner_of;
 use crate::browser::Browser;
 use crate::session::{CommandError, text};
 
@@ -188,9 +192,37 @@ impl Browser {
         let end = start.saturating_add(PAGE_LEN as u64);
         Ok(IndexMatches {
             total,
-            keys: database.describe(&names).await?,
+            keys: self.describe_at_owners(id, database, &names).await?,
             cursor: (end < total).then(|| end.to_string()),
         })
+    }
+
+    /// Like [`Database::describe`], for keys of any shards. `database` is open at the shard `id`.
+    async fn describe_at_owners(
+        &self,
+        id: &str,
+        database: Database,
+        mut names: &[Vec<u8>],
+    ) -> Result<Vec<KeySummary>, Error> {
+        let db = database.number;
+        let mut open = BTreeMap::from([(id.to_owned(), database)]);
+        let owners = names.iter().map(|name| owner_of(&self.services, id, name));
+        let owners: Vec<String> = owners.collect::<anyhow::Result<_>>()?;
+
+        let mut keys = Vec::new();
+        for run in owners.chunk_by(String::eq) {
+            let owner = &run[0];
+            let database = match open.entry(owner.clone()) {
+                Entry::Occupied(entry) => entry.into_mut(),
+                Entry::Vacant(entry) => {
+                    entry.insert(Database::open(&self.services, owner, db).await?)
+                }
+            };
+            let (described, rest) = names.split_at(run.len());
+            names = rest;
+            keys.extend(database.describe(described).await?);
+        }
+        Ok(keys)
     }
 
     pub async fn drop_index(&self, id: &str, db: u32, name: &[u8]) -> Result<(), Refusal> {

@@ -49,7 +49,7 @@ fn render(
             }
             @if count == 1 {
                 (form.checkbox("force", "force", "Convert the service although requests would fail")
-                    .hint("With shards, there is no search and only database 0. The service's \
+                    .hint("With shards, there is only database 0. The service's \
                            requests are observed for ten seconds first, and those that would fail \
                            are reported."))
                 (form.checkbox("check", "check", "Only check")

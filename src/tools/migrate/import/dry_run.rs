@@ -154,7 +154,7 @@ impl Preview {
 
         if let Some(uri) = options.uri()? {
             self.report.source = uri.shown();
-            let notes = live::survey(options, &uri, self.shares.len(), &mut |item| {
+            let notes = live::survey(options, &uri, &mut |item| {
                 self.add(item, now, &progress);
                 Ok(())
             })?;

@@ -124,7 +124,6 @@ fn check_only_database_0(topology: &Topology<'_>) -> anyhow::Result<()> {
 pub(crate) fn survey(
     options: &Options,
     uri: &Uri,
-    service_shards: usize,
     visit: &mut dyn FnMut(Item) -> anyhow::Result<()>,
 ) -> anyhow::Result<Vec<String>> {
     let topology = Topology::discover(options, uri, Arc::default())?;
@@ -151,9 +150,6 @@ pub(crate) fn survey(
     let mut indexes = Indexes::default();
     for node in &topology.nodes {
         indexes.read(&mut Control::new(topology.connect(&node.uri)?)?)?;
-    }
-    if service_shards > 1 {
-        indexes.refuse_all();
     }
     notes.extend(indexes.survey(visit)?);
     Ok(notes)

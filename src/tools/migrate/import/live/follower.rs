@@ -269,7 +269,13 @@ impl<'a> Follower<'a> {
 
         rewrite(&mut change.words);
         requests::make_repeatable(&mut change.words);
-        self.shard.report.source_has_indexes |= requests::only_defines_index(&change);
+        if requests::only_defines_index(&change) {
+            self.shard.report.source_has_indexes = true;
+            // Shards refuse the command in a transaction. The cut-over copies the definitions.
+            if self.shard.target.shard_count() > 1 {
+                return Ok(());
+            }
+        }
         if self.shard.session.service.has_slots && !requests::confine_to_database_0(&mut change)? {
             return Ok(());
         }

@@ -11,7 +11,7 @@ mod definition;
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 
-use anyhow::{Context, anyhow};
+use anyhow::Context;
 
 use pontoon_keyspace::rdb::{Item, Unsupported};
 use pontoon_psync::Conn;
@@ -27,7 +27,6 @@ use crate::service::select_database;
 
 const NOT_SHOWN: &str = "FT.INFO does not show aliases, synonyms, PHONETIC, EPSILON or, in Redis, \
                          EF_RUNTIME, so check those yourself";
-const NO_SEARCH: &str = "a service with shards has no search";
 
 /// An index's database and name.
 type IndexName = (u32, Vec<u8>);
@@ -94,16 +93,7 @@ impl Indexes {
             self.read(&mut follower.shard().control)?;
         }
 
-        let target = &mut followers[0].shard().target;
-        if target.shard_count() > 1 {
-            if previous.is_empty() && !self.definitions.is_empty() {
-                eprintln!("warning: the source's indexes are not imported, because {NO_SEARCH}");
-            }
-            self.refuse_all();
-            return Ok(());
-        }
-
-        let service = target.conn(0);
+        let service = followers[0].shard().target.conn(0);
         for (name, outcome) in &mut self.definitions {
             let copied = previous.remove(name).and_then(Result::ok);
             if let Ok(definition) = &*outcome
@@ -122,13 +112,6 @@ impl Indexes {
             }
         }
         Ok(())
-    }
-
-    /// Records that no index can be imported, because the service has shards.
-    pub(crate) fn refuse_all(&mut self) {
-        for outcome in self.definitions.values_mut() {
-            *outcome = Err(anyhow!(NO_SEARCH));
-        }
     }
 
     /// Adds the result of the last [`Indexes::copy`] to the report of all shards.
