@@ -14,6 +14,7 @@ mod documented;
 mod faults;
 mod pushes;
 mod scripts;
+mod search;
 mod service;
 mod spanning;
 mod worker;
@@ -55,6 +56,7 @@ const WORKLOADS: &[Workload] = &[
     ("commands across shards", spanning::many_keys),
     ("scripts", scripts::scripts),
     ("functions", scripts::functions),
+    ("searches", search::queries),
     ("blocking pops", blocking::pops),
     ("stream reads", |worker| blocking::streams(worker, [0, 2])),
     ("stream reads", |worker| blocking::streams(worker, [1, 2])),

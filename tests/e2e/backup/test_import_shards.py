@@ -317,3 +317,20 @@ def test_a_console_imports_and_downloads_all_shards(new_console, new_peer, launc
             acknowledged = int(wait_for("a transaction", lambda: service.client().get(KEYS[2])))
             counts = set(download(f"busy{number}").client().mget(KEYS))
             assert len(counts) == 1 and int(counts.pop()) >= acknowledged
+
+
+@long
+def test_an_import_recreates_search_indexes(service, new_cluster, follow):
+    source = new_cluster("hobbyist", "--unrestricted")
+    source.client().execute_command(*"FT.CREATE early SCHEMA text TEXT".split())
+    for key in KEYS:
+        source.client().hset(key, "text", "hello")
+
+    status = source.status()
+    running = follow(status["uri"], "--source-ca", status["ca"])
+    source.client().execute_command(*"FT.CREATE late SCHEMA text TEXT".split())
+    synchronize(source, service)
+    running.cut_over()
+
+    for index in "early", "late":
+        assert service.client().ft(index).search("hello").total == len(KEYS)

@@ -47,6 +47,36 @@ def test_a_fork_within_a_shrink_keeps_its_shards_until_their_slots_have_moved(ne
     assert assert_fork_is_whole(service, moment).call("GET")["shards"] == []
 
 
+@pytest.mark.long
+def test_a_search_ignores_the_copies_of_moving_keys_and_works_in_a_fork(new_console):
+    service = filled(new_console(), 2)
+    client = service.client()
+    client.execute_command(*"FT.CREATE notes SCHEMA text TEXT number NUMERIC".split())
+    for number in range(20):
+        client.hset(f"note:{number}", mapping={"text": "word " * (1 + number), "number": number})
+
+    def results(client):
+        found = client.execute_command(
+            "FT.SEARCH", "notes", "word | wo*", "WITHSCORES", "NOCONTENT"
+        )
+        return found, int(client.ft("notes").info()["num_docs"])
+
+    expected = results(client)
+    page = service.call("GET", "/data/index/search?index=notes")
+    assert page["total"] == len(page["keys"]) == expected[1] == 20
+
+    with unavailable_archive(service.console):
+        start_move(service, 1)
+        assert client.info("search")["search_total_indexed_documents"] > 20
+        assert results(client) == expected
+        moment = time.time()
+
+    request = {"name": "fork", "plan": "startup"}
+    request["time"] = datetime.fromtimestamp(moment, UTC).isoformat()
+    fork = Wide(service.console, service.call("POST", "/fork", request, 201)["service"]["id"])
+    assert results(fork.client()) == expected
+
+
 @pytest.mark.parametrize("is_earlier", [True, pytest.param(False, marks=pytest.mark.long)])
 def test_a_restore_in_place_interrupts_a_change(new_console, is_earlier):
     service = filled(new_console(), 2)
