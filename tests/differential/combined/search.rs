@@ -17,17 +17,14 @@ const PAGE_LEN: usize = 5;
 /// Adds documents, and checks that queries find each exactly once, and score it among all.
 pub(super) fn queries(worker: &mut Worker<'_>) -> anyhow::Result<()> {
     let index = worker.new_name();
-    let mut count = 0;
+    worker.retry(|worker| create(&mut worker.connect(2)?, &index))?;
 
+    let mut count = 0;
     worker.retry(|worker| {
         let mut client = worker.connect(2)?;
-        create(&mut client, &index)?;
-
         while worker.is_running() {
             if count < DOCUMENTS_MAX {
-                for number in count..count + DOCUMENTS_PER_STEP {
-                    client.call(&format!("HSET {index}:{number} body word number {number}"))?;
-                }
+                add_documents(&mut client, &index, count)?;
                 count += DOCUMENTS_PER_STEP;
             }
 
@@ -46,6 +43,19 @@ fn create(client: &mut Client<'_>, index: &str) -> anyhow::Result<()> {
     ensure!(
         reply == "OK" || reply == "Index already exists",
         "{command}: {reply}"
+    );
+    Ok(())
+}
+
+fn add_documents(client: &mut Client<'_>, index: &str, first: usize) -> anyhow::Result<()> {
+    let write =
+        |number: usize| request(&format!("HSET {index}:{number} body word number {number}"));
+    let writes: Vec<_> = (first..first + DOCUMENTS_PER_STEP).map(write).collect();
+
+    let replies = client.pipeline(&writes)?;
+    ensure!(
+        replies.iter().all(|reply| reply.kind == b':'),
+        "HSET: {replies:?}"
     );
     Ok(())
 }
