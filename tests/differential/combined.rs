@@ -16,6 +16,7 @@ mod documented;
 mod faults;
 mod pushes;
 mod scripts;
+mod search;
 mod service;
 mod spanning;
 mod worker;
@@ -59,6 +60,7 @@ const WORKLOADS: &[Workload] = &[
     ("scripts", scripts::scripts),
     ("scripts across shards", crossing::scripts),
     ("functions", scripts::functions),
+    ("searches", search::queries),
     ("blocking pops", blocking::pops),
     ("stream reads", |worker| blocking::streams(worker, [0, 2])),
     ("stream reads", |worker| blocking::streams(worker, [1, 2])),

@@ -87,9 +87,8 @@ fn render(caller: &SessionUser, form: &FormState) -> Response {
                     .hint("For serverless and edge functions that use Upstash's SDKs."))
                 div.fields {
                     (form.select("shards", "shards", "Shards", (1..=SHARDS_MAX).map(|n| (n, n)))
-                        .hint("Each shard has the plan's nodes and memory. With more than one, \
-                               there is no search. You can change \
-                               the number later."))
+                        .hint("Each shard has the plan's nodes and memory. You can change the \
+                               number later."))
                     (form.select("version", VERSION_SETTING, "Reported Redis version", VERSIONS)
                         .hint("The commands are always the same, but libraries such as coredis \
                                and redisvl use newer ones only with version 8. Some of Redis 8's \

@@ -49,9 +49,8 @@ fn render(
             }
             @if count == 1 {
                 (form.checkbox("force", "force", "Convert the service although requests would fail")
-                    .hint("With shards, there is no search. The service's \
-                           requests are observed for ten seconds first, and those that would fail \
-                           are reported."))
+                    .hint("The service's requests are observed for ten seconds first, and those \
+                           that would fail with shards are reported."))
                 (form.checkbox("check", "check", "Only check")
                     .hint("Changes nothing, and also reports how often requests would cross shards."))
             } @else {
