@@ -9,7 +9,7 @@ use crate::wire::Request;
 /// The other workloads use database 0.
 const DATABASES: [u32; 3] = [1, 2, 3];
 
-/// The requests of one step. `A` and `B` stand for two keys, and `X` and `Y` for two databases.
+/// The commands for each pair of keys. `A` and `B` stand for those, and `X` and `Y` for databases.
 const COMMANDS: &[&str] = &[
     "RPUSH A X Y",
     "LMOVE A B LEFT RIGHT",
@@ -22,9 +22,9 @@ const COMMANDS: &[&str] = &[
 const KEYS_PER_PIPELINE: usize = 100;
 const SCRIPT: &str = "redis.call('SELECT',ARGV[1])return(redis.call('RPUSH',KEYS[1],'script'))";
 
-/// Changes two new keys in each step, and reads all keys again at the end of the round.
+/// Changes one pair of new keys after another, and reads all keys again at the end of the round.
 pub(super) fn run(worker: &mut Worker<'_>) -> anyhow::Result<()> {
-    // The keys of an interrupted step are not compared.
+    // A pair is not compared if a fault has interrupted its commands.
     let mut settled = Vec::new();
 
     worker.retry(|worker| {
@@ -33,10 +33,10 @@ pub(super) fn run(worker: &mut Worker<'_>) -> anyhow::Result<()> {
             let keys = [worker.new_key(), worker.new_key()];
             for command in COMMANDS {
                 run_command(worker, &mut client, command, &keys)?;
+                worker.complete_step();
             }
             compare_keys(&mut client, &keys)?;
             settled.push(keys);
-            worker.complete_step();
         }
         Ok(())
     })?;
