@@ -10,7 +10,7 @@ from urllib.parse import quote
 import pytest
 
 from datasets import FAR, assert_same, fill, snapshot
-from harness import PEERS, Cluster, pontoon, wait_for
+from harness import IMPORT_SOURCES, Cluster, pontoon, wait_for
 from ports import free_port
 from resp import encode
 
@@ -80,7 +80,7 @@ def log(*lines):
 
 def each_server():
     usual = ("redis-8.8", "valkey-9.1")
-    return [pytest.param(n, marks=[] if n in usual else [pytest.mark.long]) for n in PEERS]
+    return [pytest.param(n, marks=[] if n in usual else [pytest.mark.long]) for n in IMPORT_SOURCES]
 
 
 @pytest.mark.parametrize("name", each_server())
@@ -97,7 +97,7 @@ def test_an_rdb_file_of_each_server(service, new_peer, name):
 def each_log():
     """Every server with both kinds of base. One of them is in the default run."""
     usual = {("redis-8.8", "yes")}
-    for case in ((name, preamble) for name in PEERS for preamble in ("yes", "no")):
+    for case in ((name, preamble) for name in IMPORT_SOURCES for preamble in ("yes", "no")):
         yield pytest.param(*case, marks=[] if case in usual else [pytest.mark.long])
 
 

@@ -15,7 +15,7 @@ import pytest
 import redis
 
 from datasets import FAR, assert_same, fill, raw
-from harness import BIN, PEERS, Cluster, Peer, pontoon, wait_for
+from harness import BIN, IMPORT_SOURCES, Cluster, Peer, pontoon, wait_for
 from ports import free_port
 from suspension import suspend
 
@@ -265,7 +265,8 @@ class Sentinel(Peer):
 
 
 @pytest.mark.parametrize(
-    "name", [name if name == "valkey-9.1" else pytest.param(name, marks=long) for name in PEERS]
+    "name",
+    [name if name == "valkey-9.1" else pytest.param(name, marks=long) for name in IMPORT_SOURCES],
 )
 def test_every_type_is_replicated_under_writes(service, new_peer, follow, name):
     peer = new_peer(name)
@@ -337,7 +338,8 @@ def test_replication_needs_no_dump(service, new_peer):
 
 
 @pytest.mark.parametrize(
-    "name", [name if name == "redis-8.8" else pytest.param(name, marks=long) for name in PEERS]
+    "name",
+    [name if name == "redis-8.8" else pytest.param(name, marks=long) for name in IMPORT_SOURCES],
 )
 def test_a_source_without_psync_is_scanned_under_writes(service, new_peer, follow, name):
     peer = new_peer(name, *without("PSYNC"), *NOTIFY)
@@ -348,7 +350,7 @@ def test_a_source_without_psync_is_scanned_under_writes(service, new_peer, follo
 
 
 @long
-@pytest.mark.parametrize("name", PEERS)
+@pytest.mark.parametrize("name", IMPORT_SOURCES)
 def test_a_source_without_dump_is_read_with_plain_commands(service, new_peer, follow, name):
     peer = new_peer(name, *without("PSYNC", "DUMP"), *NOTIFY)
     with peer.client().pipeline(transaction=False) as pipe:

@@ -40,6 +40,8 @@ PEERS = {
     "redis-8.8": ("redis-server", "8.8.0"),
     "valkey-9.1": ("valkey-server", "9.1.0"),
 }
+# Kvrocks only serves as a comparison in benchmarks. It has neither RDB files nor Redis replication.
+IMPORT_SOURCES = [name for name in PEERS if name != "kvrocks"]
 
 TRANSIENT = (AssertionError, OSError, LookupError, ValueError, redis.RedisError)
 SUPERVISOR_START_TIMEOUT = 10
