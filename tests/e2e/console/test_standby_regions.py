@@ -369,7 +369,7 @@ def test_a_full_standby_follows_again_with_a_larger_plan(new_console):
     client = east.client()
     for number in range(300):
         client.set(f"key:{number}", b"x" * 1_000_000)
-    assert "change its plan" in west.wait_event("memory is full")["text"]
+    assert "change the standby's plan" in west.wait_event("memory is full")["text"]
 
     west.api("PATCH", "", {"plan": "hobbyist-1"})
     west.wait_event("resolved: the standby's memory is full")

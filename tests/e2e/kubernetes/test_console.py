@@ -300,7 +300,7 @@ def test_a_service_is_changed_and_inspected(region, namespace):
 
     page, path = region.pages(), f"/services/{service.id}"
     assert "Café &lt;1&gt;" in page("/")
-    assert ">AWS, Frankfurt<" in page("/new")
+    assert ">Frankfurt (aws/eu-central-1)<" in page("/new")
     assert ">This machine (label: aws/local)<" in page("/new")
     assert service.get()["connection"]["uri"] in page(path + "?reveal=yes")
     parts = dict(settings="allow-list", users="default", slow="2e7", clients="job", logs="Node 3")
