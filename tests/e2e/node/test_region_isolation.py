@@ -165,7 +165,8 @@ def start_checks(stack, service, tolerated=(), checks=CHECKS):
 
 def wait_progress(standby, count=20):
     client = standby.client()
-    goal = count_transfers(client) + count
+    # After a failover, the endpoint closes connections until it has found the new primary.
+    goal = wait_for("the standby to answer", lambda: count_transfers(client)) + count
     wait_for("transfers at the standby", lambda: count_transfers(client) >= goal)
 
 
