@@ -202,8 +202,10 @@ impl Link {
         let socket = BufReader::with_capacity(PEER_READ_LEN, tcp);
         let connected = connector.connect(self.peer_name()?, socket).await;
         Ok(Box::new(connected.context(
-            "the TLS handshake failed; that service may be starting, may have been detached or \
-             given a new link, or may have an allow-list without this host",
+            "the TLS handshake failed; the other service may be starting, or its allow-list may \
+             lack this host. Otherwise the link was revoked, because the source was detached or \
+             has created a newer invitation. A standby with a revoked link cannot follow again, \
+             so replace it with one from a new invitation, or promote it by force to keep its data",
         )?))
     }
 
