@@ -347,7 +347,11 @@ impl Operations {
                 service.name
             )));
         }
-        let advice = "start and stop it with `pontoon cluster start` and `pontoon cluster stop`";
+        let advice = if wanted == DesiredState::Gone {
+            "delete the cluster and this console with `pontoon cluster delete`"
+        } else {
+            "start and stop it with `pontoon cluster start` and `pontoon cluster stop`"
+        };
         self.check_managed_here(id, advice)
     }
 
@@ -356,7 +360,7 @@ impl Operations {
     fn check_managed_here(&self, id: &str, advice: &str) -> Result<(), Error> {
         if self.console.services.provider.kept_elsewhere(id) {
             return Err(Error::Conflict(format!(
-                "this service is managed by the supervisor that started the console; {advice}"
+                "the console cannot stop or change the cluster that has started it; {advice}"
             )));
         }
         Ok(())

@@ -58,7 +58,8 @@ impl Operations {
         choice: &RestoreChoice,
     ) -> Result<RestoreAccepted, Error> {
         let service = self.authorize_change(id)?;
-        self.check_managed_here(id, "stop it and restore it from the command line")?;
+        let advice = "run `pontoon cluster stop`, and then `pontoon backup restore --in-place`";
+        self.check_managed_here(id, advice)?;
         let pair = self.console.services.pairs.get(id)?;
         if pair.as_ref().is_some_and(|p| p.role == PairRole::Standby) {
             return Err(Error::Conflict(format!(

@@ -201,7 +201,8 @@ impl Operations {
             let message = "all shards are being restored; try again when that has finished";
             return Err(Error::Conflict(message.into()));
         }
-        self.check_managed_here(id, "stop it and recover it from the command line")?;
+        let advice = "run `pontoon cluster stop`, and then `pontoon admin recover`";
+        self.check_managed_here(id, advice)?;
 
         let options = self.console.overview(id)?.left;
         let chosen = quorum_loss::chosen(&options, confirm)?;
