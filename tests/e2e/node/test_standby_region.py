@@ -299,6 +299,8 @@ def test_a_second_use_of_an_invitation_does_not_redirect_the_source(new_cluster,
 
     flags = ["--dir", tmp_path / "twin", "--port", free_port(), "--standby-of", file]
     assert "already has another standby" in pontoon("dev", *flags, check=False).stderr
+    flags = ["--dir", tmp_path / "stray", "--port", free_port(), "--standby-of", tmp_path]
+    assert "invitation file to --standby-of" in pontoon("dev", *flags, check=False).stderr
 
     # A source that restarts asks this address whether the standby has been promoted.
     east.stop()

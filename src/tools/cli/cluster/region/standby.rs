@@ -71,6 +71,12 @@ impl Source {
         );
 
         let (found, plan, memory_mib) = if source.is_dir() {
+            ensure!(
+                read_spec(source)?.is_some(),
+                "{} is not a cluster directory; pass the source's directory or an invitation \
+                 file to --standby-of",
+                source.display()
+            );
             check_can_invite(source).await?;
             let spec = Cluster::at(source).spec()?;
             // A copy of encrypted data must not end up unencrypted by default.
@@ -345,7 +351,7 @@ async fn archive_unreplicated(dir: &Path) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// The command that forks the data which the cluster in `dir` had when it last gave way.
+/// The command that forks the data which the last copy has replaced in the cluster in `dir`.
 pub(super) fn fork_command(dir: &Path) -> Option<String> {
     let cluster_id = std::fs::read_to_string(dir.join(UNREPLICATED_ID)).ok()?;
     let has_store = dir.join(UNREPLICATED_STORE).exists();
