@@ -201,7 +201,7 @@ pub async fn check_slots(
     reporter: &mut impl Reporter,
     restored: &[RestoredShard],
 ) -> anyhow::Result<Layout> {
-    let layout = coverage::check(restored).context("the restored shards do not cover all slots")?;
+    let layout = coverage::check(restored).context("the restored data is incomplete")?;
 
     let stale_copy = coverage::stale_copy_warning(restored);
     let tear = Tear::find(restored).map(Tear::warning);
