@@ -240,8 +240,8 @@ fn unreplicated(path: &str, data: &Unreplicated, may_change: bool) -> Markup {
         section.card {
             h2 { "Unreplicated writes" }
             p {
-                "When this service gave way to the other region, it may have had writes that the "
-                "other region lacks. Its data of that moment is kept until "
+                "A copy from the other region has replaced this service's data, which may have had "
+                "writes that the other region lacks. The replaced data is kept until "
                 span.nowrap { (time(data.kept_until_ms)) } "."
             }
             @if may_change {

@@ -418,15 +418,15 @@ fn describe_archives(
     let store = store.display();
     if let Some(key_id) = lacking_key {
         return format!(
-            "\n  warning: its data from before it gave way cannot be forked, because that needs \
-             the disk key {key_id}, which is not in the service's list of keys; add that key, or \
-             delete {store}* if it is lost"
+            "\n  warning: a fork of the data that a copy from the other region has replaced \
+             needs the disk key {key_id}, which is not in the service's list of keys; add that \
+             key, or delete {store}* if the key is lost"
         );
     }
 
-    let mut text = format!("\n  its data from before it last gave way can be forked: {newest}");
+    let mut text = format!("\n  to fork the data that the last copy has replaced, run: {newest}");
     for command in earlier.iter().take(LISTED_ARCHIVES_MAX) {
-        text += &format!("\n  so can its data from an earlier time that it gave way: {command}");
+        text += &format!("\n  to fork the data that an earlier copy has replaced, run: {command}");
     }
     if earlier.len() > LISTED_ARCHIVES_MAX {
         let more = earlier.len() - LISTED_ARCHIVES_MAX;
