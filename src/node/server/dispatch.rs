@@ -30,7 +30,7 @@ use bytes::Bytes;
 pub(crate) use accounting::FURTHER_PART;
 pub use context::{Exec, Handler};
 pub use execute::{count_unblocked, execute, wall_us};
-pub(crate) use execute::{record, record_failure};
+pub(crate) use execute::{log_if_slow, record, record_failure};
 pub(crate) use internal::Internal;
 pub(crate) use repeat::LastCommand;
 pub(crate) use replies::exec_abort;

@@ -311,3 +311,9 @@ def test_a_script_can_select_another_database(service, client):
     listed, after = client.pipeline().eval(script, 2, NEAR, FAR).get(NEAR).execute()
     assert len(listed) == 2 and after == b"first"
     assert service.client(db=1).mget(NEAR, FAR) == [b"second"] * 2
+
+
+def test_the_slow_log_has_the_whole_duration_of_a_script(client):
+    client.slowlog_reset()
+    client.eval("local start = os.clock() repeat until os.clock() > start + 0.1", 2, NEAR, FAR)
+    assert max(entry["duration"] for entry in client.slowlog_get()) >= 100_000

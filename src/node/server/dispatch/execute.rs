@@ -708,7 +708,7 @@ pub(crate) fn record_failure(server: &Server, spec: &Spec, error: &str) {
 }
 
 /// Records a command in the slow log and the latency monitor, if it reached their thresholds.
-fn log_if_slow(
+pub(crate) fn log_if_slow(
     server: &Server,
     core: &EngineState,
     session: &Session,

@@ -32,12 +32,15 @@ use crate::scripts::caller::TOO_LONG;
 use crate::scripts::pool::{Call, Job, Need, Run};
 use crate::scripts::program::Program;
 use crate::shards::listing;
+use crate::shards::participant::custom;
 use crate::shards::participant::wire::{OpKind, Purpose, ScriptCall};
 
 /// After this many round trips, a script starts again on borrowed values, if those are small enough.
 const ROUND_TRIPS_MAX: usize = 1000;
 /// How often a running script shows its shards that it is alive, so that they keep its locks.
 const RENEWAL_INTERVAL: Duration = Duration::from_secs(1);
+/// A script that runs at least this long reports its duration, which costs a copy of its arguments.
+const REPORTED_DURATION_MIN: Duration = Duration::from_millis(10);
 /// How long a script holds its locks while it waits for a thread.
 const THREAD_WAIT_MAX: Duration = Duration::from_secs(1);
 
@@ -184,7 +187,8 @@ struct Script<'t, 'a> {
 impl Script<'_, '_> {
     /// Answers the script's events until it ends.
     async fn serve(&mut self, run: &mut Run<'_>) -> Result<Bytes, Interruption> {
-        let mut renewed = Instant::now();
+        let started = Instant::now();
+        let mut renewed = started;
         let mut round_trips = 0;
         loop {
             if renewed.elapsed() >= RENEWAL_INTERVAL {
@@ -208,7 +212,10 @@ impl Script<'_, '_> {
                     let id = self.queue_at_anchor(Purpose::Permission, &call.args);
                     self.flush(Some(Answer::Whole(id)), Proto::Resp2).await?
                 }
-                Need::Nothing(result) => return self.finish(result?).await,
+                Need::Nothing(result) => {
+                    self.report_duration(started.elapsed());
+                    return self.finish(result?).await;
+                }
             };
 
             round_trips += 1;
@@ -239,6 +246,17 @@ impl Script<'_, '_> {
             self.transaction.db = db;
         }
         Ok(reply)
+    }
+
+    fn report_duration(&mut self, elapsed: Duration) {
+        if elapsed >= REPORTED_DURATION_MIN {
+            let mut words = vec![
+                Bytes::from_static(custom::TOOK),
+                elapsed.as_micros().to_string().into(),
+            ];
+            words.extend_from_slice(&self.command.args);
+            self.transaction.queue(self.anchor, OpKind::Custom, words);
+        }
     }
 
     async fn finish(&mut self, (ended, reply): (Ended, BytesMut)) -> Result<Bytes, Interruption> {

@@ -4,6 +4,7 @@
 //! Invariant: a run that has reached a foreign key without its value changes nothing.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use bytes::Bytes;
 
@@ -15,10 +16,11 @@ use pontoon_engine::transactions::tentative;
 use pontoon_keyspace::mutation::codec::{get_bytes, get_u64, put_bytes, put_u64};
 use pontoon_keyspace::shard::Ownership;
 use pontoon_resp::ReplyBuffer;
+use pontoon_resp::number::parse_u64;
 
 use super::calls::{self, ScriptCall};
 use super::wire::Op;
-use crate::dispatch::Exec;
+use crate::dispatch::{self, Exec};
 use crate::shards::coordinator::undeclared::Loan;
 
 /// `LEND key...` replies with a [`Lent`].
@@ -34,6 +36,8 @@ pub(crate) const TRACK: &[u8] = b"TRACK";
 pub(crate) const RUN: &[u8] = b"RUN";
 /// `TRY command...` replies as the command does, and keeps no change.
 pub(crate) const TRY: &[u8] = b"TRY";
+/// `TOOK microseconds command...` offers a script that has run at the coordinator to the slow log.
+pub(crate) const TOOK: &[u8] = b"TOOK";
 /// `APPLY share` makes the changes that another shard's run has produced.
 const APPLY: &[u8] = b"APPLY";
 /// Like [`APPLY`], for changes that need memory.
@@ -188,6 +192,17 @@ pub(crate) fn run(
             let mark = tentative::begin(exec.core);
             calls::run(exec, op.call, spec, args, out);
             tentative::end(exec.core, mark);
+        }
+        [TOOK, micros, args @ ..] => {
+            let elapsed = Duration::from_micros(parse_u64(micros).ok_or(MALFORMED)?);
+            dispatch::log_if_slow(
+                exec.server,
+                exec.core,
+                exec.session,
+                resolve(args)?,
+                args,
+                elapsed,
+            );
         }
         [APPLY | GROW, share] => {
             let share = Share::decode(&exec.core.ks, share).ok_or(MALFORMED)?;
