@@ -17,6 +17,7 @@ from regions import (
     save,
     wait_diverged,
     wait_equal,
+    wait_problem,
     write_past,
 )
 from shards import KEYS, Shard, Sharded, free_ports_in_a_row
@@ -95,7 +96,11 @@ def test_one_upgraded_service_notices_that_an_idle_source_was_rolled_back(
     roll_back(east, old)
     write_past(east, position)
     link.heal()
-    wait_diverged(west)
+    if isinstance(west, OldCluster):
+        # The releases word the advice differently, and either service may be the first to notice.
+        wait_problem(west, "the standby to take a new copy")
+    else:
+        wait_diverged(west)
     assert west.client().keys() == [b"discarded"]
 
 
