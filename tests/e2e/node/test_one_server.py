@@ -171,6 +171,7 @@ def test_a_script_is_noticed_and_killed_from_another_shard(service, clients):
 
 
 @pytest.mark.long
+@pytest.mark.not_in_ci("the packages of tests/run --all")
 def test_redis_exporter_sees_all_shards(service, clients):
     clients[0].mset(dict.fromkeys(KEYS, 1))
     status = service.status()
