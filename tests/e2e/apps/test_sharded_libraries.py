@@ -151,3 +151,14 @@ def test_libraries_run_unchanged(names, launch, tmp_path, record_property):
         done, errors = len(library.reported("done")), len(library.reported("error"))
         failover = f"{errors} errors, {lost} unfinished jobs, {library.restarts} restarts"
         record_property("figure", f"{library.name}: {done} jobs; in the failover, {failover}")
+
+
+def test_dramatiq_runs_the_jobs_of_a_dead_worker(launch):
+    service = launch(Sharded, "hobbyist", 3, ["--unrestricted"])
+    wait_for("KEYS in scripts", lambda: service.client().eval("return {redis.call('dbsize')}", 0))
+
+    program = Path(__file__).with_name("libraries") / "dead_dramatiq_worker.py"
+    for namespace in ("{dramatiq}", "dramatiq"):
+        subprocess.run(
+            [python("libraries"), program, namespace], env=variables(service), check=True
+        )

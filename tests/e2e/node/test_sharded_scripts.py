@@ -107,7 +107,8 @@ def test_a_denied_command_runs_on_no_shard(service, client):
     narrow = service.client(username="narrow", password="secret")
 
     script = """local denied = redis.pcall('mset', KEYS[1], 1, 'a', 1)
-        return {denied.err, redis.acl_check_cmd('get', 'a') or 0, redis.acl_check_cmd('get', 'b')}"""
+        local may = redis.acl_check_cmd
+        return {denied.err, may('get', 'a') or 0, may('get', 'b')}"""
     error, *permissions = narrow.eval(script, 2, NEAR, MIDDLE)
     assert b"ACL failure" in error and permissions == [0, 1]
     assert client.dbsize() == 0
