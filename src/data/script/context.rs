@@ -18,7 +18,7 @@ pub(crate) struct Context {
     pub loading: RefCell<Option<Vec<Registered>>>,
     /// The state of `math.random`.
     pub random: Cell<u64>,
-    /// See [`crate::Vm::report_unused_replies`].
+    /// See [`crate::report_unused_replies`].
     pub is_reply_unused: OnceCell<Arc<AtomicBool>>,
     /// A script may use the node's free memory divided by this number.
     pub memory_divisor: Cell<usize>,

@@ -11,9 +11,6 @@ use crate::{LoadError, Registered, Script, Vm};
 extension_trait! {
     pub trait VmExt for Vm {
         fn start(kill: Arc<AtomicBool>) -> Result<Vm, LoadError>;
-        fn seed_random(self: &Self, seed: u64);
-        fn share_memory(self: &Self, divisor: usize);
-        fn report_unused_replies(self: &Self, is_unused: Arc<AtomicBool>);
         fn compile_script(self: &Self, code: &[u8]) -> Result<Script, LoadError>;
         fn register_library(
             self: &Self,

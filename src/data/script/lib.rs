@@ -32,7 +32,8 @@ mod vm;
 pub use flags::ScriptFlags;
 pub use library::{BAD_NAME, Registered, is_name};
 pub use vm::{
-    Ended, LoadError, LuaError, Run, Script, Vm, collect_garbage, compiled_bytes, sha1_hex,
+    Ended, LoadError, LuaError, Run, Script, Vm, collect_garbage, compiled_bytes,
+    report_unused_replies, seed_random, sha1_hex, share_memory,
 };
 
 /// The server side of `redis.call` and `redis.acl_check_cmd`.

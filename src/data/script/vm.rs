@@ -193,27 +193,6 @@ impl Vm {
         self.used.store(state.used_memory(), Relaxed);
     }
 
-    /// Sets the state of `math.random`, of which the generator uses 48 bits.
-    pub(crate) fn seed_random(&self, seed: u64) {
-        self.state.lock().context().random.set(seed);
-    }
-
-    /// Limits the following scripts to the node's free memory divided by `divisor`, because other
-    /// VMs run at the same time.
-    pub(crate) fn share_memory(&self, divisor: usize) {
-        self.state
-            .lock()
-            .context()
-            .memory_divisor
-            .set(divisor.max(1));
-    }
-
-    /// Makes the VM set `is_unused` before each [`Host::call`]. It is true if the script discards
-    /// the reply, and can notice only whether that is an error.
-    pub(crate) fn report_unused_replies(&self, is_unused: Arc<AtomicBool>) {
-        let _ = self.state.lock().context().is_reply_unused.set(is_unused);
-    }
-
     /// Lets the collector free the scripts and functions that were dropped.
     pub fn release(&self) {
         self.state.lock().release();
@@ -362,6 +341,23 @@ impl Vm {
 /// Frees all garbage now, including the scripts that were dropped.
 pub fn collect_garbage(vm: &Vm) {
     vm.collect(&mut vm.state.lock());
+}
+
+/// Sets the state of `math.random`, of which the generator uses 48 bits.
+pub fn seed_random(vm: &Vm, seed: u64) {
+    vm.state.lock().context().random.set(seed);
+}
+
+/// Limits the following scripts to the node's free memory divided by `divisor`, because other VMs
+/// run at the same time.
+pub fn share_memory(vm: &Vm, divisor: usize) {
+    vm.state.lock().context().memory_divisor.set(divisor.max(1));
+}
+
+/// Makes the VM set `is_unused` before each [`Host::call`]. It is true if the script discards the
+/// reply, and can notice only whether that is an error.
+pub fn report_unused_replies(vm: &Vm, is_unused: Arc<AtomicBool>) {
+    let _ = vm.state.lock().context().is_reply_unused.set(is_unused);
 }
 
 /// Returns the number of bytes that compiling a script allocated, which is an upper bound on the

@@ -76,6 +76,12 @@ pub fn run_command<T>(
     (result, is_refused)
 }
 
+/// The place at which the next command starts, for [`free_temporaries`].
+#[inline]
+pub fn command_start(state: &EngineState) -> Savepoint {
+    state.savepoint()
+}
+
 /// Frees the values that a transaction or script has created since `start`, and that its command at
 /// `command_start` has removed again. No savepoint after `start` may be rolled back to afterwards.
 #[inline]

@@ -245,5 +245,7 @@ bits! {
         /// Only reads the search index in its first argument, and can take long. It can run on a
         /// shared catalog, without the engine's lock.
         QUERY "",
+        /// Replies with the time, which in a transaction across shards must follow all its locks.
+        READS_TIME "",
     }
 }

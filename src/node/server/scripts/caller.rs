@@ -8,8 +8,7 @@ use pontoon_engine::command::batch::Savepoint;
 use pontoon_engine::command::{Args, CommandError};
 use pontoon_engine::ext::{EngineExt, EngineStateExt};
 use pontoon_resp::ReplyBuffer;
-use pontoon_script::ext::VmExt;
-use pontoon_script::{Ended, Run, Script, ScriptFlags};
+use pontoon_script::{Ended, Run, Script, ScriptFlags, seed_random};
 
 use super::host::Caller;
 use super::program::Program;
@@ -196,7 +195,7 @@ fn run_in_vm(
     let scripts = &exec.server.scripts;
     let vm_slot = scripts.machine.lock();
     if let Some((cached, seed)) = vm_slot.as_ref().zip(seed) {
-        cached.vm.seed_random(seed.0);
+        seed_random(&cached.vm, seed.0);
     }
 
     let mut host = Caller::new(exec, plan, savepoint, seed);

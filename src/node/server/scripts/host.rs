@@ -15,7 +15,6 @@ use pontoon_engine::command::args::is;
 use pontoon_engine::command::batch::Savepoint;
 use pontoon_engine::command::table::{self, Flags, Spec};
 use pontoon_engine::command::{Args, CommandError};
-use pontoon_engine::ext::EngineStateExt;
 use pontoon_keyspace::shard::Ownership;
 use pontoon_resp::slot;
 use pontoon_resp::{Proto, ReplyBuffer};
@@ -117,7 +116,7 @@ impl<'a, 'b> Caller<'a, 'b> {
         Caller {
             read_only: call.is_read_only,
             full: exec.session.execution.is_memory_full && !call.allows_oom,
-            savepoint: exec.core.savepoint(),
+            savepoint: transactions::command_start(exec.core),
             wrote: call.has_written,
             popped_bytes: 0,
             exempt: None,
@@ -277,7 +276,7 @@ impl<'a, 'b> Caller<'a, 'b> {
         let seeded = self.seed.map(|seed| SmallRng::seed_from_u64(seed.0));
         let engine_rng = seeded.map(|rng| std::mem::replace(&mut self.exec.core.rng, rng));
 
-        let command_start = self.exec.core.savepoint();
+        let command_start = transactions::command_start(self.exec.core);
         self.exec.execute_nested(spec, args, out);
         transactions::free_temporaries(self.exec.core, &command_start, &self.savepoint);
 

@@ -145,7 +145,7 @@ pub(super) const COMMANDS: &[Command] = &[
         group: Server,
         since: "2.6.0",
         flags: LOADING | STALE | FAST,
-        properties: LOCAL | REPEATABLE,
+        properties: LOCAL | REPEATABLE | READS_TIME,
         tips: [NONDETERMINISTIC_OUTPUT],
     },
     command! {

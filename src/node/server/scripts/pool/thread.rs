@@ -12,8 +12,9 @@ use pontoon_common::memory::pressure;
 use pontoon_engine::command::args::is;
 use pontoon_engine::command::{CommandError, blocking, table};
 use pontoon_resp::ReplyBuffer;
-use pontoon_script::ext::VmExt;
-use pontoon_script::{Ended, Host, Run, Script, collect_garbage};
+use pontoon_script::{
+    Ended, Host, Run, Script, collect_garbage, report_unused_replies, seed_random, share_memory,
+};
 
 use super::{Call, Event, Job, Need, Signals};
 use crate::limits::{LIBRARY_RELOAD_TIMEOUT, SCRIPT_RUN_MAX};
@@ -81,7 +82,7 @@ impl Machine {
     fn new(channel: &Channel) -> Result<Machine, CommandError> {
         let cached = CachedVm::new(channel.signals.kill.clone())?;
         let is_reply_unused = Arc::<AtomicBool>::default();
-        cached.vm.report_unused_replies(is_reply_unused.clone());
+        report_unused_replies(&cached.vm, is_reply_unused.clone());
         Ok(Machine {
             cached,
             libraries: Vec::new(),
@@ -96,7 +97,7 @@ impl Machine {
         host: &mut RemoteHost<'_>,
     ) -> Result<(Ended, BytesMut), CommandError> {
         let bytes_before = self.cached.vm.memory();
-        self.cached.vm.share_memory(memory_divisor);
+        share_memory(&self.cached.vm, memory_divisor);
         let script = self.compile(&job.program)?;
 
         let signals = &host.channel.signals;
@@ -117,7 +118,7 @@ impl Machine {
 
         let vm = &self.cached.vm;
         let mut out = ReplyBuffer::new(job.proto).budgeted();
-        vm.seed_random(job.seed.0);
+        seed_random(vm, job.seed.0);
         let ended = vm.run(&script, &run, host, &mut out);
         pressure::note_growth(vm.memory().saturating_sub(bytes_before));
         match CommandError::of_overflow(&mut out) {

@@ -6,7 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use pontoon_engine::EngineState;
-use pontoon_engine::command::table::{self, Control, Flags, Keys, Routing, Spec};
+use pontoon_engine::command::table::{self, Control, Flags, Keys, Properties, Routing, Spec};
 use pontoon_engine::command::{Args, CommandError, blocking};
 use pontoon_keyspace::shard::{Ownership, SlotMap};
 use pontoon_resp::{parse_value, slot};
@@ -180,7 +180,7 @@ impl Request {
     /// Whether the request has TIME, or a script that could call it.
     pub(super) fn may_read_time(&self) -> bool {
         let mut specs = self.commands.iter().map(|command| command.spec);
-        specs.any(|spec| spec.full_name == "time" || undeclared::is_script(spec))
+        specs.any(|spec| spec.has_property(Properties::READS_TIME) || undeclared::is_script(spec))
     }
 
     /// Leaves the client in the last database that a transaction has selected, if that has run.

@@ -339,7 +339,8 @@ impl Script<'_, '_> {
             self.transaction.script_shard = Some(self.anchor);
         }
         // One repetition suffices, unless the script builds the names of its keys from the time.
-        if spec.full_name == "time" && self.transaction.history.stale_attempts == 0 {
+        if spec.has_property(Properties::READS_TIME) && self.transaction.history.stale_attempts == 0
+        {
             self.transaction.time.forbid_later_locks();
         }
 
