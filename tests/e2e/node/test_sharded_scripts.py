@@ -318,3 +318,32 @@ def test_the_slow_log_has_the_whole_duration_of_a_script(client):
     client.slowlog_reset()
     client.eval("local start = os.clock() repeat until os.clock() > start + 0.1", 2, NEAR, FAR)
     assert max(entry["duration"] for entry in client.slowlog_get()) >= 100_000
+
+
+def run_together(service, clients, request):
+    """Calls `request` with a client and its number, on all shards at once."""
+
+    def run(number):
+        return request(service.shards[number % 3].client(), number)
+
+    with concurrent.futures.ThreadPoolExecutor(clients) as pool:
+        return list(pool.map(run, range(clients)))
+
+
+def test_a_script_does_not_lack_memory_because_others_run(service):
+    script = """for i = 1, 20 do local _ = redis.call('exists', KEYS[2]) end
+        local texts = {}
+        for i = 1, 140 do texts[i] = string.rep('x', 100000) .. i end
+        return redis.call('incr', KEYS[1]) + redis.call('incr', KEYS[2])"""
+
+    def request(_, number):
+        keys = [f"{{{tag}}}{number}" for tag in (NEAR, FAR)]
+        return service.shards[1].client().eval(script, 2, *keys)
+
+    assert run_together(service, 10, request) == [2] * 10
+
+
+def test_scripts_that_list_and_create_keys_take_turns(service, client):
+    script = "return redis.call('set', 'job:' .. #redis.call('keys', 'job:*'), 1)"
+    run_together(service, 24, lambda own, _: [own.eval(script, 0) for _ in range(2)])
+    assert client.dbsize() == 48

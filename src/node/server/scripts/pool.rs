@@ -23,7 +23,7 @@ use pontoon_script::Ended;
 use super::program::Program;
 use super::seeds::Seed;
 
-/// The most scripts that a node coordinates at once. Further ones wait.
+/// The most scripts that a node coordinates at once, besides a large one. Further ones wait.
 const THREADS_MAX: usize = 32;
 /// SCRIPT KILL spares younger scripts, because unlike in Redis, it can arrive while any script runs.
 const KILLABLE_AGE: Duration = Duration::from_secs(1);
@@ -40,6 +40,8 @@ pub(crate) struct Job {
     pub seed: Seed,
     /// The script need not wait for a command whose reply it discards.
     pub may_defer: bool,
+    /// The script gets as much memory as a local one. Only one such script runs at a time.
+    pub is_large: bool,
 }
 
 /// A `redis.call` or `redis.pcall`.
@@ -124,6 +126,7 @@ struct Running {
 
 pub(crate) struct Pool {
     permits: Semaphore,
+    large_permit: Semaphore,
     idle: Mutex<Vec<Worker>>,
     /// The oldest comes first.
     running: Mutex<Vec<Running>>,
@@ -133,6 +136,7 @@ impl Default for Pool {
     fn default() -> Pool {
         Pool {
             permits: Semaphore::new(THREADS_MAX),
+            large_permit: Semaphore::new(1),
             idle: Mutex::default(),
             running: Mutex::default(),
         }
@@ -147,7 +151,12 @@ impl Pool {
         job: Job,
         is_simulated: bool,
     ) -> Result<Run<'_>, CommandError> {
-        let permit = self.permits.acquire().await.map_err(|_| NO_THREAD)?;
+        let permits = if job.is_large {
+            &self.large_permit
+        } else {
+            &self.permits
+        };
+        let permit = permits.acquire().await.map_err(|_| NO_THREAD)?;
         let idle = self.idle.lock().pop();
         let worker = idle.map_or_else(Worker::start, Ok)?;
         worker.signals.set_stopped(false);
@@ -158,8 +167,12 @@ impl Pool {
             is_function: job.program.is_function,
             signals: worker.signals.clone(),
         });
-        // The shares of 1/2, 1/6, 1/12 and so on add up to less than the whole.
-        let memory_divisor = running.len() * (running.len() + 1);
+        // The shares of 1/6, 1/12, 1/20 and so on add up to less than one half.
+        let memory_divisor = if job.is_large {
+            1
+        } else {
+            (running.len() + 1) * (running.len() + 2)
+        };
         drop(running);
 
         // If the thread has died, the run finds its channel closed.

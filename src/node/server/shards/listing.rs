@@ -35,6 +35,11 @@ pub(crate) fn prefix<'a>(spec: &Spec, args: Args<'a>) -> &'a [u8] {
     &pattern[..literal.count()]
 }
 
+/// A name that stands for the command's prefix, and is locked like that of an ordinary key.
+pub(crate) fn turn_lock(spec: &Spec, args: Args<'_>) -> Vec<u8> {
+    [b"\0\xfflisting\xff\0", prefix(spec, args)].concat()
+}
+
 /// Returns the shard that has all keys of the command, if there is one.
 pub(crate) fn only_shard(map: &SlotMap, spec: &Spec, args: Args<'_>) -> Option<u16> {
     // A scan has a cursor for the whole service, whatever its pattern is.

@@ -35,6 +35,8 @@ pub(super) struct History {
     pub method: Method,
     /// A deferred command has failed, so scripts must wait for every reply.
     pub has_deferred_error: bool,
+    /// A script has needed more than its share of the node's memory.
+    pub has_large_script: bool,
 }
 
 impl History {

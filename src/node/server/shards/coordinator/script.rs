@@ -94,6 +94,7 @@ pub(super) async fn run(
         proto: caller.proto,
         seed: context.seed,
         may_defer: !transaction.history.has_deferred_error,
+        is_large: transaction.history.has_large_script,
     };
     let starting = caller
         .server
@@ -113,6 +114,7 @@ pub(super) async fn run(
         anchor,
         context,
         unverified: Vec::new(),
+        turns: HashSet::new(),
         has_strayed: false,
     };
     let result = script.serve(&mut run).await;
@@ -141,6 +143,10 @@ async fn run_on_borrowed_values(
         }
         result => result,
     }
+}
+
+fn lacks_memory(error: &[u8]) -> bool {
+    String::from_utf8_lossy(error).contains("not enough memory")
 }
 
 fn selected_database(args: &[Bytes]) -> Option<u32> {
@@ -180,6 +186,8 @@ struct Script<'t, 'a> {
     /// The queued commands that must not fail.
     unverified: Vec<Answer>,
     first_op: OpId,
+    /// The locks from [`Script::take_turn_to_list`].
+    turns: HashSet<Bytes>,
     /// The script has needed another shard for a key that it has not declared.
     has_strayed: bool,
 }
@@ -260,13 +268,21 @@ impl Script<'_, '_> {
     }
 
     async fn finish(&mut self, (ended, reply): (Ended, BytesMut)) -> Result<Bytes, Interruption> {
+        // If a deferred command has failed, the script would have ended there.
+        self.flush(None, Proto::Resp2).await?;
+
         let caller = self.transaction.caller;
+        let history = &mut *self.transaction.history;
         let (error, is_counted) = match ended {
             Ended::OutOfTime => return Err(TOO_LONG.into()),
+            // Whether a script fails half way must not depend on how many others run.
+            Ended::Failed { text, .. } if lacks_memory(&text) && !history.has_large_script => {
+                history.has_large_script = true;
+                return Err(Interruption::Repeat);
+            }
             Ended::Failed { text, counted } => (Some(text), counted),
             Ended::Replied { counted } => (None, counted),
         };
-        self.flush(None, Proto::Resp2).await?;
 
         // As in Redis, a script that fails keeps its earlier changes.
         let reply = error.map_or(reply, |text| {
@@ -350,6 +366,9 @@ impl Script<'_, '_> {
         };
         let is_write = spec.has(Flags::WRITE) && !self.context.is_read_only;
         self.lock_undeclared(command);
+        if listing::lists_keys(spec) && !self.context.is_read_only {
+            self.take_turn_to_list(command).await?;
+        }
 
         if !matches!(placement, Placement::Owner(_)) {
             if let Some(error) = self.check(command).await? {
@@ -379,6 +398,18 @@ impl Script<'_, '_> {
         self.transaction.flush().await?;
         let reply = self.transaction.take_reply(id);
         Ok(reply.starts_with(b"-").then_some(reply))
+    }
+
+    /// Makes the scripts that list the same keys run one after another. They would otherwise share
+    /// the lock on the prefix, and deadlock as soon as they change those keys.
+    async fn take_turn_to_list(&mut self, command: &Command) -> Result<(), Interruption> {
+        let name = Bytes::from(listing::turn_lock(command.spec, &command.words()));
+        if self.turns.insert(name.clone()) {
+            self.transaction.lock(&name, Mode::Exclusive);
+            self.transaction.history.note_key(&name, Mode::Exclusive);
+            self.transaction.flush().await?;
+        }
+        Ok(())
     }
 
     fn lock_undeclared(&mut self, command: &Command) {
