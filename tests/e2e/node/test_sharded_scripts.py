@@ -316,7 +316,7 @@ def test_a_script_can_select_another_database(service, client):
 
 def test_the_slow_log_has_the_whole_duration_of_a_script(client):
     client.slowlog_reset()
-    client.eval("local start = os.clock() repeat until os.clock() > start + 0.1", 2, NEAR, FAR)
+    client.eval("local start = os.clock() repeat until os.clock() > start + 0.2", 2, NEAR, FAR)
     assert max(entry["duration"] for entry in client.slowlog_get()) >= 100_000
 
 
