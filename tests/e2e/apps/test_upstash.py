@@ -22,7 +22,7 @@ COUNTERS = [f"{form}:{{{tag}}}" for form in ("command", "pipeline", "transaction
 
 
 def environment(service):
-    more = {"NODE_PATH": str(node_modules("upstash")), "SHARDS": str(len(service.shards))}
+    more = {"NODE_PATH": str(node_modules("upstash"))}
     return http_variables(service) | more
 
 

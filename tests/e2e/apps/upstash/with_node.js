@@ -88,14 +88,9 @@ async function limiters() {
     deepEqual((await limit.getRemaining("user")).remaining, 0);
     deepEqual((await limit.limit("other")).remaining, 2);
 
-    // This script calls SCAN, which cannot cover several shards.
-    const reset = limit.resetUsedTokens("user");
-    if (process.env.SHARDS === "1") {
-      await reset;
-      deepEqual((await limit.limit("user")).remaining, 2);
-    } else {
-      await rejects(reset, /shards/);
-    }
+    // This script calls SCAN.
+    await limit.resetUsedTokens("user");
+    deepEqual((await limit.limit("user")).remaining, 2);
   }
 }
 
