@@ -126,10 +126,17 @@ def test_a_conversion_reports_what_would_fail(launch):
         survey = wait_for("a survey with requests", observe_some_requests)
     assert not survey["refused"] and 0 < survey["crossing"]["3"] < survey["requests"]
 
-    client.mset(dict.fromkeys(KEYS[:2], bytes(9 << 20)))
-    with repeating(lambda: client.eval("return 1", 2, *KEYS[:2]) and client.exists(*KEYS)):
+    def use_large_values():
+        client.sintercard(2, KEYS[:2])
+        client.eval("return 1", 2, *KEYS[:2])
+        client.exists(*KEYS)
+
+    for number, key in enumerate(KEYS[:2]):
+        client.sadd(key, bytes([number]) * (9 << 20))
+    with repeating(use_large_values):
         report = wait_for("a refusal", lambda: refusal(service, 2, "--check", "--observe", 1))
-    assert "times EVAL" in report and "EXISTS" not in report and "--force" in report
+    assert "times SINTERCARD" in report and "--force" in report
+    assert "EVAL" not in report and "EXISTS" not in report
 
     client.flushall()
     client.execute_command("FT.CREATE", "index", "TEMPORARY", 600, "SCHEMA", "name", "TEXT")
