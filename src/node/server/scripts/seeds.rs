@@ -1,7 +1,7 @@
 //! The random numbers of scripts on a service with shards.
 //!
 //! A script that draws a key of another shard is undone, and runs again at the coordinator. If it
-//! drew anew there, the keys of its first shard would be favored.
+//! drew new random numbers there, the keys of its first shard would be favored.
 //!
 //! Invariant: all runs of a request's script start from the same [`Seed`].
 
