@@ -169,8 +169,10 @@ async fn run_step(ctx: &Context, watched: &Secret, records: &[Stored]) -> Result
             stored.record.gone_ms = Some(now);
             let secret = stored.encode()?;
             let params = PostParams::default();
-            let written = secrets.replace(&name, &params, &secret).await;
-            written.map_err(failed)?;
+            match secrets.replace(&name, &params, &secret).await {
+                Err(error) if is_conflict(&error) => return Ok(()),
+                written => written.map_err(failed)?,
+            };
             tracing::info!(
                 namespace,
                 cache,
@@ -200,9 +202,18 @@ async fn run_step(ctx: &Context, watched: &Secret, records: &[Stored]) -> Result
                 resource_version: stored.secret.resource_version(),
                 uid: stored.secret.uid(),
             });
-            secrets.delete(&name, &params).await.map_err(failed)?;
+            match secrets.delete(&name, &params).await {
+                Err(error) if is_conflict(&error) => return Ok(()),
+                deleted => deleted.map_err(failed)?,
+            };
             tracing::info!(namespace, cache, "deleted a deleted cache's backups");
         }
     }
     Ok(())
+}
+
+/// Whether the Secret has changed since it was read. That is not a failure: the next scan decides
+/// from the new content, without the delay that follows an error.
+fn is_conflict(error: &kube::Error) -> bool {
+    matches!(error, kube::Error::Api(status) if status.code == 409)
 }
