@@ -80,7 +80,7 @@ impl Pair {
     }
 }
 
-/// The data that a service had when it gave way to the other region.
+/// The data that a service had when the other region superseded it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Unreplicated {
     /// The timeline that holds the data. Pass it as `timeline` in a request to fork the service.

@@ -11,7 +11,7 @@ pub struct LastRole {
     pub generation: u64,
     /// Whether the service accepted writes.
     pub is_writable: bool,
-    /// Whether it had given way, and may have writes that the other region lacks.
+    /// Whether it was superseded, and may have writes that the other region lacks.
     pub is_superseded: bool,
     /// The other region's endpoint, or empty if that is unknown.
     pub peer: String,

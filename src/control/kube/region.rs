@@ -57,7 +57,7 @@ pub struct RegionReport {
     pub invitation_secret: Option<String>,
     /// The outcome of the last promote, force-promote, resync or detach annotation.
     pub request: Option<RegionRequestReport>,
-    /// Where the data is that this cache had before it gave way to the other region.
+    /// Where the data is that this cache had before the other region superseded it.
     pub unreplicated: Option<Unreplicated>,
     /// A risk that does not stop the replication, and what to do about it.
     pub warning: Option<String>,

@@ -234,7 +234,7 @@ impl Pass<'_> {
         let text = match role {
             Role::None => "the cache is no longer paired, and accepts writes",
             Role::Source => "the cache is the source, and accepts writes",
-            Role::Standby if status.superseded => "the cache gives way to the other region",
+            Role::Standby if status.superseded => "the other region has superseded the cache",
             Role::Standby if is_unconfirmed(&status) => {
                 "the restored cache refuses writes until the other region has reported its role"
             }

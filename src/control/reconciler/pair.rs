@@ -1,7 +1,7 @@
 //! Gives a service in a pair of regions a new copy of the other region when its nodes ask for one.
 //!
-//! The nodes follow, promote and give way by themselves, and keep their roles in their own log, so
-//! a controller records nothing for this job.
+//! The nodes replicate and change their roles by themselves, and keep the roles in their own log,
+//! so a controller records nothing for this job.
 //!
 //! Invariants:
 //! - Data that may hold writes of its own is replaced only after those are saved.

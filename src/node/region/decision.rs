@@ -14,7 +14,7 @@ pub(crate) const RESYNC: &str = "resync the standby to take a new copy";
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Step {
     Follow(Position),
-    /// Give way to a service that was promoted by force.
+    /// Become the standby of a service that was promoted by force.
     Yield,
 }
 

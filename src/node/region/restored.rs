@@ -52,7 +52,7 @@ pub async fn prepare(
     }))
 }
 
-/// Makes an unconfirmed service write or give way, as the other region's answer requires.
+/// Makes an unconfirmed service the source or a standby, as the other region's answer requires.
 pub(crate) async fn settle(region: &Region, primary: Primary<'_>) -> Result<Duration, Error> {
     let peer = driver::find_peer(region, primary).await?;
     let theirs = ask(&*region.connector, &peer.endpoint).await;

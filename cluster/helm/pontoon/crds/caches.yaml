@@ -1722,7 +1722,7 @@ spec:
                     description: source, standby or none.
                     type: string
                   unreplicated:
-                    description: Where the data is that this cache had before it gave way to the other region.
+                    description: Where the data is that this cache had before the other region superseded it.
                     properties:
                       keptUntil:
                         description: The earliest time at which it is deleted.

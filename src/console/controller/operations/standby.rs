@@ -390,7 +390,7 @@ impl Operations {
         match self.successor(&pair)? {
             Some(peer) if services.primary_access(peer).is_err() => Err(Error::Conflict(format!(
                 "{0} would accept writes, although {peer} was promoted in its place; start {peer} \
-                 first, so that {0} gives way to it. If {peer} is lost, detach {0}",
+                 first, so that {0} becomes its standby. If {peer} is lost, detach {0}",
                 service.name
             ))),
             _ => Ok(()),

@@ -63,7 +63,7 @@ pub struct StandbyStatus {
     pub warning: Option<String>,
     /// The progress of a copy from the source; null if none is being taken.
     pub copy: Option<String>,
-    /// The data that the service had when it last gave way to the other region, which may hold
+    /// The data that the service had when the other region last superseded it, which may hold
     /// writes that the other region lacks; null if there is none.
     pub unreplicated: Option<Unreplicated>,
 }

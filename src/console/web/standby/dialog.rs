@@ -191,8 +191,8 @@ impl Dialog<'_> {
                     "a service of its own, promote it by force and detach it too."
                 }
                 li {
-                    "After a forced promotion, an old source that has not given way yet never will. "
-                    "If it returns, both services accept writes."
+                    "An old source that has not yet learned of a forced promotion will never become "
+                    "a standby. If it returns, both services accept writes."
                 }
                 li { "The two services cannot be paired again." }
             }

@@ -145,7 +145,7 @@ pub(super) fn check_hosts(
     Ok(())
 }
 
-/// Fails if this node must give way to another history, or has lost a part of its own.
+/// Fails if this node must replace its history with another, or has lost a part of its own.
 pub(super) fn check_histories(
     problems: &mut Problems,
     own: &StatusReply,
