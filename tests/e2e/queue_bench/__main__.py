@@ -1,6 +1,7 @@
-"""Measures job queues without hash tags, and pipelined transactions, on three shards.
+"""Measures job queues without hash tags, transactions, imports and searches on three shards.
 
-    tests/e2e/run --queue-bench bullmq dramatiq lists pipelines --backlog 1000000
+    tests/e2e/run --queue-bench bullmq dramatiq lists --backlog 1000000
+    tests/e2e/run --queue-bench pipelines renames text vectors
 
 Each figure is the median of pairs of runs, which alternate on an otherwise idle machine.
 """
@@ -15,6 +16,8 @@ from typing import Any
 
 import redis
 from apps.environments import node_modules, python, variables
+from queue_bench.imports import renames
+from queue_bench.searches import text, vectors
 from shard_bench import OPTIONS, compare, running
 
 from resp import Resp3, encode
@@ -128,12 +131,14 @@ def pipelines() -> None:
 
 
 def main() -> None:
-    parts = {part.__name__: part for part in (bullmq, dramatiq, lists, pipelines)}
+    functions = bullmq, dramatiq, lists, pipelines, renames, text, vectors
+    parts = {part.__name__: part for part in functions}
     parser = argparse.ArgumentParser(
         description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
     )
     parser.add_argument("parts", nargs="+", choices=parts)
     parser.add_argument("--backlog", type=int, default=1_000_000, help="waiting or finished jobs")
+    parser.add_argument("--documents", type=int, default=100_000, help="in the text index")
     parser.add_argument("--pairs", type=int, default=5, help="more give a steadier median")
     parser.add_argument("--seconds", type=float, default=2, help="the measured time of a run")
     parser.parse_args(namespace=OPTIONS)
