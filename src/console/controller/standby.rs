@@ -43,8 +43,8 @@ pub(crate) fn parse_invitation(text: &str) -> Result<Invitation, Error> {
     let checked = parsed.and_then(|invitation| invitation.link.check().map(|()| invitation));
     checked.map_err(|error| {
         Error::Invalid(format!(
-            "standby_invitation is not an invitation ({error}); give the whole text that the \
-             source's console has returned"
+            "standby_invitation is not an invitation ({error}); give the whole text of the \
+             invitation, which the API of the source's console returns in the field `invitation`"
         ))
     })
 }

@@ -83,7 +83,7 @@ impl Api {
             let value = given.or_else(|| std::env::var(variable).ok());
             let value = value.map(|value| input::trim(&value).to_string());
             let value = value.filter(|value| !value.is_empty());
-            value.with_context(|| format!("set {name} in the provider block, or set {variable}"))
+            value.with_context(|| format!("{name} is missing or empty; set {name} in the provider block, or set {variable}"))
         };
 
         let url = Url::parse(&required("url", "PONTOON_CONSOLE")?).ok();

@@ -129,6 +129,10 @@ def test_a_change_of_shards_reaches_whichever_service_is_the_source(new_console,
     assert [len(side.api("GET")["shards"]) for side in (east, west)] == [3, 3]
     tofu.assert_settled()
 
+    tofu.write(with_shards(3).replace("standby_of =", "shards = 2\n  standby_of ="))
+    assert "declare shards only for" in " ".join(tofu.apply(status=1).split())
+    assert [len(side.api("GET")["shards"]) for side in (east, west)] == [3, 3]
+
 
 @pytest.mark.long
 def test_no_plan_destroys_the_only_source(new_console, tmp_path):

@@ -111,6 +111,15 @@ pub(super) fn has_joined(state: &Json) -> bool {
     ORIGINS.iter().any(|name| is_given(&state[name]))
 }
 
+/// Warns if a new service joins no pair because its origin is empty, as an empty file would be.
+pub(super) fn warn_of_empty_origin(planned: &Json) -> Option<Warning> {
+    let name = ORIGINS.into_iter().find(|name| planned[name] == "")?;
+    (!has_joined(planned)).then(|| Warning {
+        summary: "This service will not be a standby",
+        detail: format!("Its {name} is empty, so it is created on its own, and accepts writes."),
+    })
+}
+
 /// Warns if the new standby `id` has not got its source's encryption, and `state` leaves that open.
 pub(super) async fn warn_of_plaintext(api: &Api, id: &str, state: &Json) -> Option<Warning> {
     let invitation = text(&state["standby_invitation"]).trim_start_matches('\u{feff}');
@@ -339,6 +348,16 @@ mod tests {
         let imported = json!({ "standby_role": "standby" });
         assert!(replacing(imported, json!({ "standby_invitation": "text" })).is_empty());
         assert!(replacing(json!({}), json!({ "standby_of": "" })).is_empty());
+    }
+
+    #[test]
+    fn an_empty_origin_is_pointed_out_unless_the_other_is_given() {
+        let warns = |planned| warn_of_empty_origin(&planned).is_some();
+        assert!(warns(json!({ "standby_invitation": "" })));
+        assert!(!warns(
+            json!({ "standby_invitation": "", "standby_of": "s-1" })
+        ));
+        assert!(!warns(json!({})));
     }
 
     #[test]

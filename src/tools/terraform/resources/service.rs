@@ -181,7 +181,7 @@ impl Resource for Service {
     async fn check_new(&self, api: &Api, planned: &Json) -> anyhow::Result<Option<Warning>> {
         // An earlier console would ignore the allow-list.
         let health = api.get(&["health"]).await;
-        health.context("cannot use this console; it must be of release 0.4.0 or later")?;
+        health.context("cannot reach this console, or it is older than release 0.4.0")?;
 
         let mut known = json!({ "name": "unknown" });
         for (name, value) in planned.as_object().into_iter().flatten() {
@@ -217,7 +217,8 @@ impl Resource for Service {
             let request = api.request(Method::POST, &["service-checks"], None);
             api.send(request.json(&creation(&known))).await?;
         }
-        warn_of_namesake(api, &planned["name"]).await
+        let namesake = warn_of_namesake(api, &planned["name"]).await?;
+        Ok(namesake.or_else(|| pair::warn_of_empty_origin(planned)))
     }
 
     async fn check_change(&self, api: &Api, plan: &Plan<'_>) -> anyhow::Result<Option<Warning>> {

@@ -6,6 +6,7 @@
 
 use std::collections::BTreeMap;
 
+use anyhow::{Context, ensure};
 use reqwest::{Method, RequestBuilder, StatusCode};
 use serde_json::{Value as Json, json};
 
@@ -15,6 +16,9 @@ use super::pair::{self, Source};
 use super::{is_same_word, power, settings, status};
 use crate::api::{Api, refusal_of};
 use crate::value::{items, text};
+
+const ONLY_AT_SOURCE: &str = "cannot reshard a standby of another console's service; remove \
+    shards from this resource, and declare it for the source";
 
 type Settings = BTreeMap<&'static str, String>;
 
@@ -223,8 +227,11 @@ impl Transition<'_> {
 
     /// Changes the number of shards. A standby gets them from its source.
     async fn reshard(&self) -> anyhow::Result<()> {
-        let Source::Local(id) = Source::of(self.api, self.id).await? else {
-            return self.reshard_here().await;
+        self.check_shards_of_origin().await?;
+        let id = match Source::of(self.api, self.id).await? {
+            Source::Local(id) => id,
+            Source::Itself => return self.reshard_here().await,
+            Source::Remote(_) => return self.reshard_here().await.context(ONLY_AT_SOURCE),
         };
 
         let shards = &self.next["shards"];
@@ -239,6 +246,29 @@ impl Transition<'_> {
         let has_followed = |now: &Json| *shards == status::shard_count(now);
         status::shows(self.api, self.id, has_followed).await?;
         status::running(self.api, self.id).await
+    }
+
+    /// Fails if this would change the shards of the service that `standby_of` names. Its own
+    /// resource has been applied already, and would change them back in the next run.
+    async fn check_shards_of_origin(&self) -> anyhow::Result<()> {
+        let overview = status::overview(self.api, self.id)
+            .await?
+            .unwrap_or_default();
+        let peer = overview["standby"]["peer_service"].as_str();
+        let Some(origin) = peer.filter(|peer| self.next["standby_of"] == *peer) else {
+            return Ok(());
+        };
+
+        let overview = status::overview(self.api, origin)
+            .await?
+            .unwrap_or_default();
+        let count = status::shard_count(&overview);
+        ensure!(
+            self.next["shards"] == count,
+            "both services of a pair have the same shards, and {origin} has {count}; declare \
+             shards only for the service that standby_of names"
+        );
+        Ok(())
     }
 
     async fn reshard_here(&self) -> anyhow::Result<()> {
