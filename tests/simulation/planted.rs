@@ -69,9 +69,10 @@ const LOST_KEYS: &[&str] = &["scan", "linearizable", "order", "restore"];
 /// The invariants that can be the first to show that a transaction is not atomic or not isolated.
 const TORN: &[&str] = &["whole", "serializable", "expiry"];
 
-const CASES: [Case; 60] = [
+const CASES: [Case; 61] = [
     case("reply-before-sync", &["gate"]),
     case("open-gate", &["gate"]),
+    case("shared-read-uncommitted", &["gate"]),
     case(
         "vote-not-synced",
         &["election safety", "leader completeness"],

@@ -21,6 +21,7 @@ pub mod input;
 pub mod limits;
 pub mod lock_file;
 pub mod memory;
+pub mod per_thread;
 pub mod prefetch;
 pub mod preflight;
 pub mod printable;

@@ -42,6 +42,21 @@ pub enum RowOp<'a> {
 pub struct WriteBatch {
     bytes: Vec<u8>,
     shared: Vec<Shared>,
+    /// See [`discarding`].
+    is_discarding: bool,
+}
+
+/// Returns a batch that stays empty, for a node without a store.
+pub fn discarding() -> WriteBatch {
+    WriteBatch {
+        is_discarding: true,
+        ..WriteBatch::default()
+    }
+}
+
+/// Whether `batch` was created by [`discarding`].
+pub fn is_discarding(batch: &WriteBatch) -> bool {
+    batch.is_discarding
 }
 
 /// A row's value that refers to a part of a shared buffer.
@@ -65,7 +80,7 @@ impl WriteBatch {
     pub fn with_capacity(bytes: usize) -> Self {
         Self {
             bytes: Vec::with_capacity(bytes),
-            shared: Vec::new(),
+            ..Self::default()
         }
     }
 
@@ -78,6 +93,10 @@ impl WriteBatch {
     /// Sets a row whose key is the concatenation of parts. `write` appends the value to the buffer.
     pub fn put_with(&mut self, key: &[&[u8]], write: impl FnOnce(&mut Vec<u8>)) {
         check_key(key.first().copied().unwrap_or_default());
+        if self.is_discarding {
+            return;
+        }
+
         let header_at = self.bytes.len();
         self.push_header(PUT, key.iter().map(|part| part.len()).sum(), 0);
         for part in key {
@@ -101,6 +120,10 @@ impl WriteBatch {
         weight: usize,
     ) {
         check_key(key);
+        if self.is_discarding {
+            return;
+        }
+
         let offset = self.bytes.len();
         self.push_record(PUT_SHARED, key, &self.shared.len().to_le_bytes());
         self.shared.push(Shared {
@@ -137,6 +160,10 @@ impl WriteBatch {
 
     /// Appends the changes of `other`.
     pub fn append(&mut self, other: &WriteBatch) {
+        if self.is_discarding {
+            return;
+        }
+
         if other.shared.is_empty() {
             self.bytes.extend_from_slice(&other.bytes)
         } else {
@@ -231,6 +258,10 @@ impl WriteBatch {
     }
 
     fn push_record(&mut self, tag: u8, key: &[u8], value: &[u8]) {
+        if self.is_discarding {
+            return;
+        }
+
         self.push_header(tag, key.len(), value.len());
         self.bytes.extend_from_slice(key);
         self.bytes.extend_from_slice(value);

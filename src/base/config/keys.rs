@@ -184,8 +184,8 @@ keys! {
     /// healthy.
     election_timeout_max_ms: u64, Number, 400, "";
 
-    /// The number of threads that serve connections. 0 = half the number of cores, up to 8. A
-    /// node without standbys uses at least two if it has two cores.
+    /// The number of threads that serve connections. 0 = half the number of cores, up to 16. A
+    /// node without standbys uses at least two for clients on other machines, if it has two cores.
     io_threads: u64, Number, 0, "";
     /// A listener without TLS, for development. Only loopback addresses are accepted, and a warning
     /// is logged at every start.
@@ -326,11 +326,11 @@ impl Node {
     }
 
     /// The number of threads that serve connections: `io_threads`, or half the cores. The default
-    /// is at most eight, because all threads execute commands under one lock.
+    /// is at most sixteen, because all threads execute writes under one lock.
     #[must_use]
     pub fn client_threads(&self) -> usize {
         match self.io_threads {
-            0 => (self.threads() / 2).clamp(1, 8),
+            0 => (self.threads() / 2).clamp(1, 16),
             n => n as usize,
         }
     }

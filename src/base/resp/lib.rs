@@ -15,8 +15,8 @@ pub mod slot;
 mod value;
 
 pub use parse::Partial;
-pub use parse::{Parser, ProtocolError, Request, Span, words};
-pub use reply::{Deferred, Proto, ReplyBuffer};
+pub use parse::{Parser, ProtocolError, Request, Span, peek_key, words};
+pub use reply::{Deferred, Proto, ReplyBuffer, write_within};
 pub use request::put_request;
 pub use skip::Skip;
 pub use value::{Value, ValueError, parse_value};

@@ -419,6 +419,16 @@ impl Parser {
     }
 }
 
+/// Returns the first argument of the request with which `bytes` starts, if it has the usual form.
+/// This does not validate the request, so the result is only good for a prefetch.
+#[inline]
+pub fn peek_key(bytes: &[u8]) -> Option<&[u8]> {
+    let (_, rest) = parse_short_length(b'*', bytes).filter(|(count, _)| *count > 1)?;
+    let (name_len, rest) = parse_short_length(b'$', rest)?;
+    let (key_len, rest) = parse_short_length(b'$', rest.get(name_len + 2..)?)?;
+    rest.get(..key_len)
+}
+
 /// Parses a length line such as `$100`, whose number must be from 1 to 9999. Returns the number and
 /// the bytes after the line.
 #[inline(always)]

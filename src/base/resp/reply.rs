@@ -42,6 +42,24 @@ pub struct ReplyBuffer {
     /// Whether the buffer checks the memory budget as it grows.
     budgeted: bool,
     out_of_memory: bool,
+    /// The length above which bulk strings are checked against the limits. If it is less than
+    /// `LARGE_BUFFER_LEN`, they are omitted; see [`write_within`].
+    checked_len: usize,
+}
+
+/// Calls `write`, and returns whether its bulk strings fitted within a buffer of `len_max` bytes. If
+/// not, the caller must truncate the buffer. `len_max` must be less than one mebibyte.
+#[inline]
+pub fn write_within(
+    out: &mut ReplyBuffer,
+    len_max: usize,
+    write: impl FnOnce(&mut ReplyBuffer),
+) -> bool {
+    debug_assert!(len_max < LARGE_BUFFER_LEN && !out.overflowed);
+    out.checked_len = len_max;
+    write(out);
+    out.checked_len = LARGE_BUFFER_LEN;
+    !out.take_overflown()
 }
 
 /// Only a buffer above this size, in bytes, is checked against the size limit and the memory
@@ -69,6 +87,7 @@ impl ReplyBuffer {
             overflowed: false,
             budgeted: false,
             out_of_memory: false,
+            checked_len: LARGE_BUFFER_LEN,
         }
     }
 
@@ -214,12 +233,16 @@ impl ReplyBuffer {
 
     #[inline]
     fn would_overflow(&mut self, additional: usize) -> bool {
-        self.buffer.len() + additional > LARGE_BUFFER_LEN
+        self.buffer.len() + additional > self.checked_len
             && self.would_overflow_large_buffer(additional)
     }
 
     #[cold]
     fn would_overflow_large_buffer(&mut self, additional: usize) -> bool {
+        if self.checked_len < LARGE_BUFFER_LEN {
+            return true;
+        }
+
         let len = self.buffer.len();
         // The size limit does not apply to the first large string in the buffer, so that a client
         // can read any single value.

@@ -22,8 +22,9 @@ mod tests;
 mod wall_clocks;
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
-use parking_lot::Mutex;
+use parking_lot::{Mutex, MutexGuard};
 
 use pontoon_common::clock::Clock;
 use pontoon_keyspace::clock_offset::{self, ClockOffset};
@@ -43,6 +44,8 @@ const CORRECTION_MIN_MS: u64 = 100;
 pub struct ClusterClock {
     pub(crate) machine: Clock,
     pub(crate) anchor: Arc<Mutex<ClockAnchor>>,
+    /// Whether the primary's anchor is still the one that [`ClusterClock::internal_ms`] has copied.
+    is_copied: AtomicBool,
     walls: Mutex<Walls>,
 }
 
@@ -72,8 +75,16 @@ impl ClusterClock {
         ClusterClock {
             machine,
             anchor: Arc::default(),
+            is_copied: AtomicBool::new(false),
             walls: Mutex::default(),
         }
+    }
+
+    /// Locks the anchor in order to change the primary's time.
+    fn anchor_mut(&self) -> MutexGuard<'_, ClockAnchor> {
+        let anchor = self.anchor.lock();
+        self.is_copied.store(false, Ordering::SeqCst);
+        anchor
     }
 
     /// Returns the clock of an engine.
@@ -112,7 +123,7 @@ impl ClusterClock {
     /// Records a poll of the voters' wall clocks, and slews toward their majority.
     pub fn steer(&self, poll: WallClocks) {
         {
-            let mut anchor = self.anchor.lock();
+            let mut anchor = self.anchor_mut();
             let boot_us = self.machine.boottime_us();
             if let Some(time_us) = anchor.cluster_time_at(boot_us) {
                 let error_us = poll.error_us(time_us, boot_us);
@@ -153,11 +164,26 @@ impl ClusterClock {
         }
     }
 
-    /// The internal time in milliseconds. Only the primary calls this, which has an estimate.
+    /// The internal time in milliseconds. Only the primary calls this, which has an estimate. It
+    /// also updates the `copy` of the anchor.
     #[inline]
-    pub(crate) fn internal_ms(&self) -> u64 {
+    pub(crate) fn internal_ms(&self, copy: &mut ClockAnchor) -> u64 {
         let anchor = self.anchor.lock();
+        if !self.is_copied.load(Ordering::Relaxed) {
+            *copy = *anchor;
+            self.is_copied.store(true, Ordering::SeqCst);
+        }
         anchor.time_at(self.machine.boottime_us()) / 1000
+    }
+
+    /// Like [`ClusterClock::internal_ms`], but writes no memory that other threads read. Returns
+    /// `None` if the `copy` is outdated.
+    #[inline]
+    pub(crate) fn internal_ms_by(&self, copy: &ClockAnchor) -> Option<u64> {
+        let time_us = copy.time_at(self.machine.boottime_us());
+        self.is_copied
+            .load(Ordering::SeqCst)
+            .then_some(time_us / 1000)
     }
 
     /// The internal time from which this node would continue as the primary.
@@ -183,7 +209,7 @@ impl ClusterClock {
         anchor.offset_ms = offset.0;
         anchor.is_primary = true;
 
-        let previous = std::mem::replace(&mut *self.anchor.lock(), anchor);
+        let previous = std::mem::replace(&mut *self.anchor_mut(), anchor);
         if !previous.is_set() {
             self.walls.lock().starts += 1;
             let time_ms = offset.to_cluster(time_us / 1000);
@@ -193,7 +219,7 @@ impl ClusterClock {
 
     /// Keeps the primary's time at or just behind the internal time `source_us` of another region.
     pub(crate) fn follow(&self, source_us: u64, offset: ClockOffset, may_step_back: bool) {
-        let mut anchor = self.anchor.lock();
+        let mut anchor = self.anchor_mut();
         let boot_us = self.machine.boottime_us();
         let ahead_us = anchor.time_at(boot_us).saturating_sub(source_us);
 
@@ -272,7 +298,7 @@ pub fn correct(state: &mut EngineState) -> Result<i64, CommandError> {
         value: offset_ms.to_string().as_bytes(),
     })?;
 
-    let mut anchor = clock.anchor.lock();
+    let mut anchor = clock.anchor_mut();
     anchor.steer(0, clock.machine.boottime_us());
     anchor.offset_ms = offset_ms;
     Ok(step_ms)

@@ -6,7 +6,9 @@
 //! and settings come from the context.
 //!
 //! To add a command, declare it with `command!` beside its function, and list it in its family's
-//! `COMMANDS`. For commands about connections and the server, see `server_commands`.
+//! `COMMANDS`. A read whose time is bounded belongs in `READS` instead, so that it runs in parallel
+//! with others; see `lookups`. For commands about connections and the server, see
+//! `server_commands`.
 
 pub mod acl;
 pub mod args;
@@ -21,6 +23,7 @@ pub mod hash;
 pub mod help;
 pub mod hyperloglog;
 pub mod list;
+pub(crate) mod lookups;
 pub(crate) mod modules;
 pub mod propagate;
 pub mod random;
@@ -52,7 +55,8 @@ pub use uncommitted::UncommittedKeys;
 
 use pontoon_resp::ReplyBuffer;
 
-use table::{Command, Runner, Spec};
+pub(crate) use lookups::Lookups;
+use table::{Command, ReadCommand, Runner, Spec};
 
 /// A command's arguments; the first is its name.
 pub type Args<'a> = &'a [&'a [u8]];
@@ -60,6 +64,20 @@ pub type Args<'a> = &'a [&'a [u8]];
 /// Runs a command and writes its reply, or returns an error. After an error the caller discards the
 /// partial reply but keeps the mutations, so a handler must validate before it applies any.
 pub type Handler = fn(&mut Ctx<'_>, Args<'_>, &mut ReplyBuffer) -> Result<(), CommandError>;
+
+/// Like a [`Handler`], for a command that only looks up keys and writes a reply.
+pub(crate) type ReadHandler =
+    fn(&mut dyn Lookups, Args<'_>, &mut ReplyBuffer) -> Result<(), CommandError>;
+
+pub(crate) const READ_FAMILIES: &[&[ReadCommand]] = &[
+    generic::READS,
+    hash::READS,
+    list::READS,
+    set::READS,
+    stream::READS,
+    string::READS,
+    zset::READS,
+];
 
 pub(crate) const FAMILIES: &[&[Command]] = &[
     bitmap::COMMANDS,

@@ -9,6 +9,7 @@
 //! accounting has changed.
 
 use pontoon_common::memory::pressure;
+use pontoon_keyspace::evict::Policy;
 use pontoon_keyspace::mutation::version::COMPACT_LAYOUT;
 use pontoon_keyspace::{Keys, SystemTables};
 
@@ -43,6 +44,16 @@ impl EngineState {
             0 => self.settings.maxmemory,
             _ => self.limit_around_upgrade(),
         })
+    }
+
+    /// Whether [`Self::make_room`] may find keys to evict.
+    #[inline]
+    pub(crate) fn may_need_room(&self) -> bool {
+        if !self.may_evict() || self.settings.eviction.policy == Policy::NoEviction {
+            return false;
+        }
+        let max = pressure::data_limit(self.settings.maxmemory);
+        self.charged(max) > max
     }
 
     #[cold]

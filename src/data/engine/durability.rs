@@ -223,8 +223,7 @@ pub fn is_window_open(state: &EngineState) -> bool {
 /// written, the cluster version is too old, or `is_steady` is false. Must be called between
 /// requests, so that a request's rollback cannot remove the row.
 pub fn open_window(engine: &Engine, state: &mut EngineState) -> Option<u64> {
-    if state.async_writes.era.marker.is_some() || !is_supported(state) || !is_steady(engine, state)
-    {
+    if !can_open_window(state) || !is_steady(engine, state) {
         return None;
     }
 
@@ -236,6 +235,12 @@ pub fn open_window(engine: &Engine, state: &mut EngineState) -> Option<u64> {
     state.ctx(0).mutate(put).ok()?;
     state.async_writes.era.marker = Some(state.batch());
     Some(state.batch())
+}
+
+/// Whether this primary has yet to write the `ASYNC_MARKER` row, and the cluster version allows it.
+#[inline]
+pub fn can_open_window(state: &EngineState) -> bool {
+    state.async_writes.era.marker.is_none() && is_supported(state)
 }
 
 /// Disables replies before the commit by deleting the `ASYNC_MARKER` row. Returns a batch number:

@@ -148,7 +148,7 @@ impl EngineState {
         self.memory() < before
     }
 
-    fn may_evict(&self) -> bool {
+    pub(crate) fn may_evict(&self) -> bool {
         let paused = self.now_ms() < self.settings.paused_until;
         self.settings.maxmemory != 0 && !paused && !crate::region::follows(self)
     }

@@ -27,6 +27,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use parking_lot::Mutex;
+
 use pontoon_common::fault_injection;
 use pontoon_common::memory;
 use pontoon_keyspace::Keyspace;
@@ -73,7 +75,8 @@ pub(crate) struct Indexes {
     large_work: usize,
     /// Whether a scan or a large document waits for memory.
     lacks_memory: bool,
-    garbage: Vec<Box<dyn Send>>,
+    /// The mutexes are never locked. They let threads share the engine's state.
+    garbage: Vec<Mutex<Box<dyn Send>>>,
     worker: Option<Worker>,
     is_simulated: bool,
     cursors: Arc<Cursors>,
@@ -362,7 +365,7 @@ impl Indexes {
         if let Some(worker) = &self.worker
             && self.garbage.len() < GARBAGE_MAX
         {
-            self.garbage.push(contents);
+            self.garbage.push(Mutex::new(contents));
             worker.wake();
         }
     }

@@ -7,7 +7,8 @@
 //! read, which makes transactions atomic. The commands' changes accumulate in a `PendingBatch`. The
 //! proposer task (in the `raft` crate) submits the batch to Raft, and after the commit
 //! `EngineState::apply` releases the replies that wait for it. If a different log entry commits
-//! first, `apply` rolls back the uncommitted batches.
+//! first, `apply` rolls back the uncommitted batches. Plain reads of committed keys share the lock,
+//! and so run on several threads at once (`shared`).
 //!
 //! Invariants:
 //! - A new primary executes nothing until it has applied the log entry that opens its epoch (its
@@ -18,6 +19,7 @@
 //! - The engine depends on neither Raft nor the store. It only produces log entries and RocksDB
 //!   rows for them.
 
+mod acquire;
 pub mod apply;
 pub mod blocked;
 pub mod borrow;
@@ -44,6 +46,7 @@ pub mod proposers;
 pub mod region;
 pub mod saves;
 pub mod shard;
+pub mod shared;
 pub mod slices;
 pub mod state;
 pub mod sweeper;
@@ -58,7 +61,7 @@ use std::sync::{Arc, OnceLock};
 use std::task::{Wake, Waker};
 use std::time::{Duration, Instant};
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::{Mutex, RwLock, RwLockWriteGuard};
 use tokio::sync::{Notify, watch};
 
 pub use self::apply::{Applied, ApplyError};
@@ -99,7 +102,9 @@ pub type SettingsSink = Box<dyn FnMut(&mut EngineState) + Send + Sync>;
 /// The command execution engine of one node. It is shared by the client sessions, the task that
 /// proposes batches to Raft, and the Raft state machine.
 pub struct Engine {
-    state: Mutex<EngineState>,
+    state: RwLock<EngineState>,
+    /// The effects of the reads that have shared the lock since it was last held exclusively.
+    journals: shared::Journals,
     /// Wakes the task that proposes batches to Raft, when a batch is ready, or is being delayed for
     /// more writes and needs a timeout.
     pub propose: Notify,
@@ -186,7 +191,8 @@ impl Engine {
         Arc::new(Engine {
             course: state.clock.anchor.clone(),
             clock: state.clock.clone(),
-            state: Mutex::new(state),
+            state: RwLock::new(state),
+            journals: shared::Journals::default(),
             propose: Notify::new(),
             local_proposers: Default::default(),
             proposable: AtomicBool::new(false),
@@ -221,14 +227,14 @@ impl Engine {
 
     /// Locks the engine, blocking the thread if necessary.
     pub fn lock(&self) -> Guard<'_> {
-        Guard::new(self, self.state.lock())
+        Guard::new(self, self.state.write())
     }
 
     /// Locks the engine, or returns `None` if a slow script holds the lock or takes it during the
     /// wait. For threads that have other connections to serve.
     pub fn try_lock(&self) -> Option<Guard<'_>> {
         while !self.long.active() {
-            if let Some(state) = self.state.try_lock_for(LOCK_POLL_INTERVAL) {
+            if let Some(state) = acquire::exclusive(&self.state) {
                 return Some(Guard::new(self, state));
             }
         }
@@ -241,10 +247,10 @@ impl Engine {
         loop {
             if self.long.active() {
                 self.long.wait_for_end().await;
-            } else if let Some(state) = self.state.try_lock_for(LOCK_POLL_INTERVAL) {
+            } else if let Some(state) = acquire::exclusive(&self.state) {
                 return Guard::new(self, state);
             } else {
-                // Releasing the mutex does not wake tasks, so poll.
+                // Releasing the lock does not wake tasks, so poll.
                 tokio::time::sleep(LOCK_POLL_INTERVAL).await;
             }
         }
@@ -393,21 +399,23 @@ impl Engine {
     }
 }
 
-/// Holds the engine's lock. Dropping it copies the role and commit progress to `Engine`'s atomic
-/// fields, and wakes waiting tasks.
+/// Holds the engine's lock exclusively. Dropping it copies the role and commit progress to
+/// `Engine`'s atomic fields, and wakes waiting tasks.
 pub struct Guard<'a> {
     engine: &'a Engine,
-    /// The mutex guard; `None` only during `drop`.
-    state: Option<MutexGuard<'a, EngineState>>,
+    /// The lock's guard; `None` only during `drop`.
+    state: Option<RwLockWriteGuard<'a, EngineState>>,
     locked_at: Instant,
 }
 
 impl<'a> Guard<'a> {
-    fn new(engine: &'a Engine, state: MutexGuard<'a, EngineState>) -> Self {
+    fn new(engine: &'a Engine, mut state: RwLockWriteGuard<'a, EngineState>) -> Self {
+        let locked_at = Instant::now();
+        engine.journals.apply(&mut state);
         Guard {
             engine,
             state: Some(state),
-            locked_at: Instant::now(),
+            locked_at,
         }
     }
 }
@@ -515,7 +523,7 @@ impl Drop for Guard<'_> {
 
         // Unlock first, because the woken tasks need the lock.
         if cause.is_sliced() {
-            MutexGuard::unlock_fair(guard);
+            RwLockWriteGuard::unlock_fair(guard);
         } else {
             drop(guard);
         }

@@ -34,6 +34,8 @@ pub enum Cause {
     Tiering,
     /// Uncommitted writes are undone, or the data is replaced.
     RoleChange,
+    /// A connection runs reads. Unlike all others, these holds overlap each other.
+    SharedReads,
     Other,
 }
 
@@ -50,6 +52,7 @@ const NAMES: [&str; Cause::Other as usize + 1] = [
     "search",
     "tiering",
     "role_change",
+    "shared_reads",
     "other",
 ];
 
@@ -82,6 +85,13 @@ impl Holds {
     pub fn count(&self) -> u64 {
         self.buckets.iter().sum()
     }
+
+    #[inline]
+    pub(crate) fn record(&mut self, held: Duration) {
+        self.total += held;
+        self.longest = self.longest.max(held);
+        self.buckets[BOUNDS.iter().take_while(|bound| held > **bound).count()] += 1;
+    }
 }
 
 #[derive(Default)]
@@ -96,11 +106,17 @@ impl LockTimes {
     #[inline]
     pub(crate) fn record(&mut self, held: Duration) -> Cause {
         let cause = self.current.take().unwrap_or(Cause::Other);
-        let holds = &mut self.by_cause[cause as usize];
-        holds.total += held;
-        holds.longest = holds.longest.max(held);
-        holds.buckets[BOUNDS.iter().take_while(|bound| held > **bound).count()] += 1;
+        self.by_cause[cause as usize].record(held);
         cause
+    }
+
+    pub(crate) fn add_shared(&mut self, shared: &Holds) {
+        let holds = &mut self.by_cause[Cause::SharedReads as usize];
+        holds.total += shared.total;
+        holds.longest = holds.longest.max(shared.longest);
+        for (count, added) in holds.buckets.iter_mut().zip(shared.buckets) {
+            *count += added;
+        }
     }
 
     pub(crate) fn reset(&mut self) {

@@ -36,6 +36,11 @@ impl Slices {
         self.deadline = None;
     }
 
+    /// Counts the holds of reads that have shared the lock.
+    pub(crate) fn count_shared(&mut self, holds: u64) {
+        self.holds += holds;
+    }
+
     #[inline]
     pub(crate) fn end_hold(&mut self) {
         self.deadline = None;

@@ -32,7 +32,7 @@ use self::events::EventQueue;
 use self::observers::Observers;
 use self::proposal::Proposals;
 use super::budget::transactions::Allowance;
-use super::clock::{self, ClusterClock};
+use super::clock::{self, ClockAnchor, ClusterClock};
 use super::data_limit::Overage;
 use super::durability::AsyncWrites;
 use super::indexes::Indexes;
@@ -124,6 +124,8 @@ pub struct EngineState {
     pub(super) observers: Observers,
     pub(super) overage: Overage,
     pub(super) clock: Arc<ClusterClock>,
+    /// The copy from which the reads that share the lock compute the time.
+    pub(super) anchor: ClockAnchor,
     pub(super) now_ms: u64,
     pub(super) async_writes: AsyncWrites,
     pub(super) indexes: Indexes,
@@ -187,6 +189,7 @@ impl EngineState {
             observers: Observers::default(),
             overage: Overage::UNKNOWN,
             clock: Arc::new(ClusterClock::new(time)),
+            anchor: ClockAnchor::default(),
             now_ms: 0,
             async_writes: AsyncWrites::default(),
             indexes: Indexes::default(),
@@ -267,7 +270,7 @@ impl EngineState {
             {
                 self.clock.machine.wall_ms()
             }
-            Role::Leading { .. } => self.clock.internal_ms().max(self.now_ms),
+            Role::Leading { .. } => self.clock.internal_ms(&mut self.anchor).max(self.now_ms),
             _ => self.applied_time_ms(),
         };
         self.now_ms

@@ -209,6 +209,12 @@ pub fn may_have_cold_keys(state: &EngineState) -> bool {
     tiers::has_tiered_rows(&state.ks)
 }
 
+/// Whether a test has asked for every request to find its values on disk.
+#[inline]
+pub(crate) fn cools_before_requests(state: &EngineState) -> bool {
+    state.tiering.options.forced == Forced::Always
+}
+
 /// Returns what [`EngineState::memory`] would be if all values were in memory.
 pub fn data_bytes(state: &EngineState) -> u64 {
     state.memory() - state.ks.bytes() + tiers::data_bytes(&state.ks)

@@ -1,14 +1,18 @@
 //! Runs an engine without a log or a store, for a server that keeps nothing on disk.
 //!
+//! Such an engine builds no log entries and no rows, and maintains no digest. A batch still lists
+//! its mutations, because they count toward its memory limit and are the source for Redis replicas.
+//!
 //! Invariant: a batch commits under the same hold of the lock in which it is proposed, so no batch
 //! is ever in flight.
 
 use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
-use pontoon_keyspace::Garbage;
+use pontoon_common::write_batch;
 use pontoon_keyspace::mutation::{Mutation, version};
 use pontoon_keyspace::system::Table;
+use pontoon_keyspace::{Garbage, digest};
 
 use crate::{Engine, EngineState, proposers, sweeper};
 
@@ -32,7 +36,8 @@ impl Committer {
     pub fn start(engine: Arc<Engine>, databases: u32) -> std::io::Result<Committer> {
         engine.set_lease(|| true);
         let mut core = engine.lock();
-        let empty = pontoon_keyspace::new_keyspace(databases, core.ks.seed);
+        let mut empty = pontoon_keyspace::new_keyspace(databases, core.ks.seed);
+        digest::stop_maintaining(&mut empty);
         core.reset(empty, Default::default(), (0, 0));
         core.set_group_commit(false);
 
@@ -42,6 +47,7 @@ impl Committer {
         };
         let opening = core.open_epoch(TERM);
         committer.apply(&mut core, &opening);
+        core.pending.effects.rows = write_batch::discarding();
 
         let newest = version::entry(version::supported());
         let raised = core.ctx(0).mutate(Mutation::SystemPut {

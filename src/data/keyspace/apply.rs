@@ -658,7 +658,10 @@ impl Keyspace {
 
     fn flush(&mut self, db: u32, effects: &mut Effects) {
         let slot = self.dbs[db as usize].slot;
-        let may_be_all_new = self.db_size(db).keys <= effects.rows.len() / KEY_ROW_LEN_MIN;
+        // A node without a store has no rows, but it has an undo step for each change.
+        let changes = effects.undo.as_ref().map_or(0, crate::Undos::len);
+        let new_keys_max = changes.max(effects.rows.len() / KEY_ROW_LEN_MIN);
+        let may_be_all_new = self.db_size(db).keys <= new_keys_max;
         rows::delete_slot(slot, &mut effects.rows);
         if self.system.has_tiered_rows {
             rows::delete_value_rows(slot, &mut effects.rows);

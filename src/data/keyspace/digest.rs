@@ -236,6 +236,19 @@ pub fn zset_element(member: &[u8], score: f64) -> u64 {
     element(&[&score.to_bits().to_le_bytes(), member])
 }
 
+/// Stops updating the digests of the databases, which must be empty. A node without a log or a
+/// store has no copy to compare them with.
+pub fn stop_maintaining(keyspace: &mut Keyspace) {
+    debug_assert!(keyspace.is_empty());
+    keyspace.maintains_digest = false;
+}
+
+/// Returns a key's part of its database's digest, which is 0 unless that `is_maintained`.
+#[inline]
+pub(crate) fn term(is_maintained: bool, entry: EntryRef<'_>) -> u128 {
+    if is_maintained { key(entry) } else { 0 }
+}
+
 impl Keyspace {
     /// Returns the digest of the whole data set. It combines the cached digests of the databases,
     /// so its cost does not depend on the number of keys.
@@ -246,6 +259,9 @@ impl Keyspace {
     /// Returns the digest that clients see. It excludes internal system table entries such as the
     /// cluster version, so it is 0 for an empty service and does not change with an upgrade.
     pub fn digest_without_version(&self) -> u128 {
+        if !self.maintains_digest {
+            return self.with_recomputed_digests().digest_without_version();
+        }
         self.digest_with(self.system.digest_for_clients())
     }
 
@@ -265,6 +281,11 @@ impl Keyspace {
 
     /// Recomputes the digest from all keys, to check [`Keyspace::digest`].
     pub fn digest_slow(&self) -> u128 {
+        self.with_recomputed_digests().digest()
+    }
+
+    /// Returns a keyspace without keys whose digests are computed from the keys of this one.
+    fn with_recomputed_digests(&self) -> Keyspace {
         let mut copy = crate::new_keyspace(self.databases(), self.seed);
         for (db, totals) in (0..).zip(&mut copy.dbs) {
             totals.digest = self.keys(db).fold(0u128, |sum, stored| {
@@ -274,7 +295,7 @@ impl Keyspace {
             });
         }
         copy.system = self.system.with_recomputed_digest();
-        copy.digest()
+        copy
     }
 }
 

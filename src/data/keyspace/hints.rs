@@ -6,8 +6,9 @@
 
 use smallvec::SmallVec;
 
-use crate::Keyspace;
 use crate::compact::table::Handle;
+use crate::types::Seed;
+use crate::{Keys, Keyspace, Position};
 
 /// The recommended number of keys to prefetch together.
 pub const GROUP_LEN: usize = 16;
@@ -19,11 +20,48 @@ pub struct Hints {
     hashes: SmallVec<[u64; GROUP_LEN]>,
     /// The likely slot of each key in the compact layout. Empty in the classic layout.
     slots: SmallVec<[Option<Handle>; GROUP_LEN]>,
+    /// The seed with which [`Hints::hash`] has hashed the next group.
+    hashed_with: Option<Seed>,
     db: u32,
     next: usize,
 }
 
+/// The hash and the likely slot of one prefetched key.
+#[derive(Clone, Copy)]
+pub struct Hint {
+    hash: u64,
+    slot: Option<Handle>,
+}
+
+impl Hint {
+    /// Returns the hash and the position of `key`, which must be the key of this hint.
+    #[inline]
+    pub fn locate(self, keyspace: &Keyspace, db: u32, key: &[u8]) -> (u64, Option<Position>) {
+        debug_assert_eq!(self.hash, keyspace.seed.hash(key));
+        let position = match (keyspace.compact.table(db), self.slot) {
+            (Some(table), Some(slot)) if table.holds(slot, key) => Some(Position::Compact(slot)),
+            _ => keyspace.position(db, self.hash, key),
+        };
+        (self.hash, position)
+    }
+}
+
+/// Prefetches keys that a command is about to look up one by one.
+pub fn prefetch_all(keyspace: &Keyspace, db: u32, keys: &[&[u8]]) {
+    let hashes = keys.iter().map(|key| keyspace.seed.hash(key));
+    keyspace.fetch(db, &hashes.collect::<SmallVec<[u64; GROUP_LEN]>>());
+}
+
 impl Hints {
+    /// Hashes the keys of the next call of [`Hints::prefetch`], which needs no lock. The hashes are
+    /// used only if the keyspace turns out to have this `seed`.
+    #[inline]
+    pub fn hash<'k>(&mut self, seed: Seed, keys: impl Iterator<Item = &'k [u8]>) {
+        self.hashes.clear();
+        self.hashes.extend(keys.map(|key| seed.hash(key)));
+        self.hashed_with = Some(seed);
+    }
+
     /// Prefetches a group of keys, and stores their hashes and slots in place of the previous
     /// group's.
     #[inline]
@@ -33,8 +71,10 @@ impl Hints {
         db: u32,
         keys: impl Iterator<Item = &'k [u8]>,
     ) {
-        self.hashes.clear();
-        self.hashes.extend(keys.map(|key| keyspace.seed.hash(key)));
+        if self.hashed_with != Some(keyspace.seed) {
+            self.hash(keyspace.seed, keys);
+        }
+        self.hashed_with = None;
         self.slots.clear();
         self.db = db;
         self.next = 0;
@@ -45,13 +85,20 @@ impl Hints {
         }
     }
 
+    /// Returns the hint for the next key of the prefetched group.
+    #[inline]
+    pub fn take_next(&mut self) -> Hint {
+        let hash = self.hashes[self.next];
+        let slot = self.slots.get(self.next).copied().flatten();
+        self.next += 1;
+        Hint { hash, slot }
+    }
+
     /// Caches the hash and slot of `key` in its table, to speed up the lookups that follow. `key`
     /// must be the next key of the prefetched group, because its hash is not recomputed.
     #[inline]
     pub fn use_next(&mut self, keyspace: &mut Keyspace, key: &[u8]) {
-        let hash = self.hashes[self.next];
-        let slot = self.slots.get(self.next).copied().flatten();
-        self.next += 1;
+        let Hint { hash, slot } = self.take_next();
         debug_assert_eq!(hash, keyspace.seed.hash(key));
 
         if let Some(slot) = slot
@@ -67,8 +114,7 @@ impl Hints {
 mod tests {
     use super::*;
     use crate::mutation::Mutation;
-    use crate::types::Seed;
-    use crate::{Effects, Keys, Layout, Mutate};
+    use crate::{Effects, Layout, Mutate};
 
     const GROUP: [&[u8]; 4] = [b"a", b"absent", b"b", b"c"];
 

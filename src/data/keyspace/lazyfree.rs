@@ -2,6 +2,7 @@
 //! them.
 
 use std::any::Any;
+use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use super::value::Entry;
@@ -14,7 +15,8 @@ pub(crate) const LAZYFREE_THRESHOLD_BYTES: usize = 64 * 1024;
 /// Allocations that wait to be freed in the background.
 #[derive(Default)]
 pub struct Garbage {
-    allocations: Vec<Box<dyn Any + Send>>,
+    /// The mutexes are never locked. They let threads share the batch that owns this list.
+    allocations: Vec<Mutex<Box<dyn Any + Send>>>,
     /// The number of objects to report in INFO's lazy-free counters.
     objects: u64,
     /// The total size of those allocations whose size is known.
@@ -41,7 +43,7 @@ pub fn bytes(garbage: &Garbage) -> usize {
 impl Garbage {
     /// Adds an allocation that counts as `objects` lazily freed objects.
     pub fn push(&mut self, allocation: Box<dyn Any + Send>, objects: u64) {
-        self.allocations.push(allocation);
+        self.allocations.push(Mutex::new(allocation));
         self.objects += objects;
     }
 

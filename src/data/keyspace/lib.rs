@@ -191,6 +191,8 @@ pub struct Keyspace {
     compact: Compact,
     change_log: indexing::ChangeLog,
     tiering: tiering::Tiering,
+    /// See [`digest::stop_maintaining`].
+    maintains_digest: bool,
 }
 
 /// Creates an empty data set. The `databases` setting can override the number of databases.
@@ -216,6 +218,7 @@ impl Keyspace {
             compact: Compact::default(),
             change_log: indexing::ChangeLog::default(),
             tiering: tiering::Tiering::default(),
+            maintains_digest: true,
         };
 
         keyspace.grow_to(databases);

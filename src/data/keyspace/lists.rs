@@ -73,7 +73,7 @@ impl Keyspace {
                     db,
                     key,
                     front,
-                    values: vec![value],
+                    value,
                 });
                 return Some(());
             }

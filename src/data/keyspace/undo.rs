@@ -128,12 +128,12 @@ pub(crate) enum Undo {
         key: Key,
         front: bool,
     },
-    /// These values were popped from a list, in this order.
+    /// This value was popped from a list.
     ListPopped {
         db: u32,
         key: Key,
         front: bool,
-        values: Vec<Box<[u8]>>,
+        value: Box<[u8]>,
     },
     ListSet {
         db: u32,
@@ -463,13 +463,11 @@ impl Keyspace {
                 db,
                 key,
                 front,
-                values,
+                value,
             } => {
-                for value in values.iter().rev() {
-                    self.change_list(db, key.as_bytes(), |list, limits| {
-                        Some(list.push(front, value, limits))
-                    });
-                }
+                self.change_list(db, key.as_bytes(), |list, limits| {
+                    Some(list.push(front, &value, limits))
+                });
             }
             Undo::ListSet {
                 db,

@@ -199,7 +199,7 @@ pub fn start_client_threads(
     }
     pontoon_server::logins::spawn_tasks(server, crate::issuer_keys::fetch);
 
-    // Without standbys, Raft leaves its core to a second client thread.
+    // Without standbys, Raft leaves its core to a second thread for clients on other machines.
     let threads = config.client_threads().max(config.threads().min(2));
     let mut pool = start_pool(threads, server, acceptor)?;
     limit_while_replicated(&mut pool, config.client_threads());

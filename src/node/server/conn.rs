@@ -13,6 +13,7 @@ mod forwarding;
 mod intake;
 mod pipeline;
 mod routing;
+mod shared;
 mod stall;
 mod tracking;
 
@@ -29,8 +30,9 @@ use tokio::sync::oneshot;
 
 use pontoon_engine::command::blocking::{self, BlockedReply, ReplySlot, UnservedRequest};
 use pontoon_engine::command::table::CommandId;
-use pontoon_engine::ext::EngineExt;
+use pontoon_engine::ext::{EngineExt, EngineStateExt};
 use pontoon_engine::indexes;
+use pontoon_keyspace::types::Seed;
 use pontoon_net::transport::Stream;
 use pontoon_resp::{Parser, Proto};
 
@@ -40,6 +42,7 @@ use super::scripts::worker;
 use super::session::{Multi, ReplyMode};
 use super::{Server, Session, forward, http, staleness};
 use crate::dispatch::steps::{DISMISSED, NONE_READY};
+use crate::dispatch::tally;
 use crate::limits::REPLY_BACKLOG_MAX;
 use crate::shards::participant;
 use crate::shards::router::Router;
@@ -110,6 +113,10 @@ pub struct Conn<S> {
     worker_job: Option<(oneshot::Receiver<worker::JobResult>, usize)>,
     /// Set if `sync_with_engine` could not get the engine lock and must be called again.
     needs_engine_sync: bool,
+    /// Reads that had no lease wait for the pending batch, which may be empty.
+    needs_proposal: bool,
+    /// The keyspace's seed during the last turn, with which keys are hashed before the next one.
+    seed: Option<Seed>,
     /// Blocked commands that have their reply, but are not in the statistics yet.
     uncounted: Vec<(CommandId, BlockedReply)>,
     /// The time at which to retry a postponed request, for example at the end of CLIENT PAUSE; see
@@ -247,6 +254,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
             requeued: None,
             worker_job: None,
             needs_engine_sync: false,
+            needs_proposal: false,
+            seed: None,
             uncounted: Vec::new(),
             retry_at: None,
             counted_as_blocked: false,
@@ -595,12 +604,11 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
                     }
 
                     self.has_unreported_replies = true;
-                    let counters = &self.server.counters;
                     if !self.session.client.is_internal() {
-                        counters.writes.fetch_add(1, Relaxed);
-                        counters.bytes_out.fetch_add(n as u64, Relaxed);
+                        tally::count_write(&self.server, n);
                     }
                     if self.session.replication.is_replica {
+                        let counters = &self.server.counters;
                         counters.replica_bytes.fetch_add(n as u64, Relaxed);
                     }
                     self.flushing = true;
@@ -627,9 +635,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
                 Poll::Ready(Ok(())) => {
                     let filled = buf.filled();
                     if !self.session.client.is_internal() {
-                        let counters = &self.server.counters;
-                        counters.reads.fetch_add(1, Relaxed);
-                        counters.bytes_in.fetch_add(filled.len() as u64, Relaxed);
+                        tally::count_read(&self.server, filled.len());
                     }
                     self.active = true;
                     self.bytes_received += filled.len() as u64;
@@ -733,6 +739,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
             return;
         };
 
+        if std::mem::take(&mut self.needs_proposal) && core.is_primary() {
+            core.force_proposal();
+        }
         for (command, delivery) in std::mem::take(&mut self.uncounted) {
             dispatch::count_unblocked(&self.server, &core, &self.session, command, &delivery);
         }

@@ -1,5 +1,5 @@
 //! Dispatch: the checks that every request passes, which `Request::check` lists in Redis's order.
-//! `execute` runs the requests that pass.
+//! `execute` runs the requests that pass. `shared` is a shorter way for plain reads.
 //!
 //! Invariant: a request that is to be retried, here or at another node, leaves no reply behind.
 
@@ -15,10 +15,11 @@ mod repeat;
 mod replies;
 mod result;
 pub(crate) mod search;
+pub(crate) mod shared;
 pub(crate) mod slots;
 mod standby;
 pub(crate) mod steps;
-mod tally;
+pub(crate) mod tally;
 pub(crate) mod tiering;
 mod tokens;
 
@@ -37,7 +38,6 @@ pub(crate) use replies::exec_abort;
 pub use replies::{refuse, suppress_reply};
 pub use result::{Abort, Blocked, Delay, DispatchResult};
 pub use slots::CROSS_SLOT;
-pub(crate) use tally::{Tally, publish as publish_counts};
 
 use pontoon_common::disk_space::Space;
 use pontoon_common::limits::QUEUED_BYTES_MAX;
@@ -132,6 +132,7 @@ fn update_attempts(session: &mut Session, result: &DispatchResult) {
             return;
         }
     }
+    session.attempts.is_repeated = true;
     session.attempts.commands.restart();
     session.attempts.scripts = 0;
     session.execution.errors_counted = 0;
@@ -284,7 +285,8 @@ fn postpone(cause: Delay, until: Option<Instant>) -> Result<(), Stop> {
 impl Request<'_> {
     /// Runs the checks. Their order decides which error a client sees, so it follows Redis's.
     ///
-    /// A check that depends on the arguments or the data belongs in `repeat` too.
+    /// A check that depends on the arguments or the data belongs in `repeat` too. One that can
+    /// stop a plain read belongs in `shared` too.
     fn check(&mut self) -> Result<Action, Stop> {
         let Request {
             server, spec, args, ..

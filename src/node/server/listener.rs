@@ -33,6 +33,7 @@ use super::forward;
 use super::handoff::GatewayPermit;
 use super::{ClusterView, Server, Session};
 use crate::clients::footprint::CONNECTION_BYTES;
+use crate::dispatch::tally;
 use crate::endpoints::Endpoints;
 use crate::limits::HANDSHAKES_MAX;
 use crate::logins::certificates::{self, Handshake, Policy};
@@ -69,7 +70,8 @@ pub enum Job {
 #[derive(Clone)]
 pub struct Pool {
     threads: Arc<Vec<Worker>>,
-    /// The number of threads that get new connections while the node has standbys or is one.
+    /// The number of threads that get new connections while the node has standbys or is one, and
+    /// that get those of clients on this machine.
     replicated_threads: usize,
     view: watch::Receiver<ClusterView>,
     /// Limits the number of open client sockets.
@@ -185,16 +187,24 @@ pub fn start_pool(
         let (tx, rx) = mpsc::unbounded_channel();
         let server = server.clone();
         let tls = tls.clone();
+        let counted_by = Arc::downgrade(&server);
+        let publish_counts = move || {
+            if let Some(server) = counted_by.upgrade() {
+                tally::publish_own(&server);
+            }
+        };
         // The runtime's blocking threads run the slow queries of its connections.
         let runtime = tokio::runtime::Builder::new_current_thread()
             .thread_name("queries")
             .thread_stack_size(THREAD_STACK_LEN)
+            .on_thread_park(publish_counts)
             .enable_all()
             .build()?;
         std::thread::Builder::new()
             .name(format!("clients-{i}"))
             .stack_size(THREAD_STACK_LEN)
             .spawn(move || {
+                tally::defer_on_this_thread();
                 let local = tokio::task::LocalSet::new();
                 local.block_on(&runtime, run_worker(rx, server, tls));
             })?;
@@ -203,8 +213,8 @@ pub fn start_pool(
     Ok(Pool::of(workers, server))
 }
 
-/// Assigns new connections to only the first `threads` threads while the cluster has other data
-/// nodes, because replication then needs the remaining cores.
+/// Assigns new connections to only the first `threads` threads while other work needs the remaining
+/// cores: replication to other data nodes, or the client itself, if it runs on this machine.
 pub fn limit_while_replicated(pool: &mut Pool, threads: usize) {
     pool.replicated_threads = threads.clamp(1, pool.threads.len());
 }
@@ -212,6 +222,16 @@ pub fn limit_while_replicated(pool: &mut Pool, threads: usize) {
 /// Assigns a connection to the thread that has the fewest.
 /// A thread that waits for the disk comes last.
 pub fn assign(pool: &Pool, job: Job) {
+    let addr = match &job {
+        Job::Client(_, addr, _) | Job::Plain(_, addr, _) | Job::Piped(_, addr) => Some(*addr),
+        Job::Relayed(relayed) => Some(relayed.addr),
+        Job::Task(_) => None,
+    };
+    assign_from(pool, job, addr);
+}
+
+/// Like [`assign`], for a connection whose other end has this address.
+pub(crate) fn assign_from(pool: &Pool, job: Job, addr: Option<SocketAddr>) {
     let is_replicated = pool.view.borrow().members.len() > 1;
     let threads = if is_replicated {
         &pool.threads[..pool.replicated_threads]
@@ -219,9 +239,15 @@ pub fn assign(pool: &Pool, job: Job) {
         &pool.threads[..]
     };
 
+    let is_local = addr.is_some_and(|addr| addr.ip().to_canonical().is_loopback());
+    let competes_with_client = |i: usize| is_local && i >= pool.replicated_threads;
+
     // Keep the lock, so that the chosen thread cannot block before the connection counts.
     let blocked = pool.blocked.lock();
-    let rank = |i: &usize| (*blocked == Some(*i), Arc::strong_count(&threads[*i].load));
+    let rank = |&i: &usize| {
+        let connections = Arc::strong_count(&threads[i].load);
+        (*blocked == Some(i), competes_with_client(i), connections)
+    };
     if let Some(i) = (0..threads.len()).min_by_key(rank) {
         let thread = &threads[i];
         thread
@@ -694,6 +720,23 @@ mod tests {
             .send_modify(|view| view.members.resize(2, Default::default()));
         assign(2);
         assert_eq!((queues[0].len(), queues[1].len()), (4, 1));
+    }
+
+    #[test]
+    fn a_client_on_this_machine_leaves_the_spare_thread_its_core() {
+        let node = TestNode::new(false);
+        let (senders, queues): (Vec<_>, Vec<_>) = (0..2).map(|_| mpsc::unbounded_channel()).unzip();
+        let mut pool = Pool::of(senders.into_iter().map(Worker::new).collect(), &node.server);
+        limit_while_replicated(&mut pool, 1);
+        let connect_from = |ip: [u8; 4]| {
+            let stream = Box::new(tokio::io::duplex(1).0);
+            assign(&pool, Job::Piped(stream, SocketAddr::from((ip, 1))));
+            (queues[0].len(), queues[1].len())
+        };
+
+        assert_eq!(connect_from([127, 0, 0, 1]), (1, 0));
+        assert_eq!(connect_from([127, 0, 0, 1]), (2, 0));
+        assert_eq!(connect_from([192, 0, 2, 1]), (2, 1));
     }
 
     #[test]

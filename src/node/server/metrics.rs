@@ -676,6 +676,7 @@ fn clients(out: &mut Families<'_>, server: &Server) -> fmt::Result {
         shards.map_or(0, |shards| shards.coordinator.crossing.load(Relaxed)),
     )?;
 
+    crate::dispatch::tally::publish_all(server);
     let counters = &server.counters;
     for (name, help, value) in [
         (

@@ -227,6 +227,8 @@ pub struct Execution {
 /// blocked, or is sent to another node.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Attempts {
+    /// The request has been tried before.
+    pub(crate) is_repeated: bool,
     pub(crate) commands: CommandCount,
     pub(crate) search: SearchProgress,
     /// A router has sent [`crate::dispatch::FURTHER_PART`] before the request.

@@ -10,9 +10,13 @@ use std::time::{Duration, Instant};
 use hdrhistogram::Histogram;
 use parking_lot::Mutex;
 
+use pontoon_common::per_thread::PerThread;
+use pontoon_engine::EngineState;
 use pontoon_engine::command::table::{COUNT, CommandId};
 
+use crate::Server;
 use crate::commands::commandlog::SizeLog;
+use crate::dispatch::tally::Unpublished;
 use crate::limits::{ERROR_KINDS_MAX, LATENCY_SAMPLES_MAX};
 
 /// Number of samples, `SAMPLE_INTERVAL` apart, over which INFO's instantaneous rates are averaged,
@@ -55,6 +59,10 @@ pub struct Stats {
     pub tracking: AtomicBool,
     events: Mutex<BTreeMap<&'static str, Series>>,
     samples: Mutex<Samples>,
+    /// When the next sample is due, in microseconds after `started`.
+    next_sample_us: AtomicU64,
+    started: Instant,
+    pub(crate) unpublished: PerThread<Mutex<Unpublished>>,
     peak: AtomicU64,
     pub(crate) large_requests: SizeLog,
     pub(crate) large_replies: SizeLog,
@@ -68,6 +76,9 @@ impl Default for Stats {
             tracking: AtomicBool::new(true),
             events: Mutex::default(),
             samples: Mutex::default(),
+            next_sample_us: AtomicU64::new(0),
+            started: Instant::now(),
+            unpublished: PerThread::default(),
             peak: AtomicU64::new(0),
             large_requests: SizeLog::default(),
             large_replies: SizeLog::default(),
@@ -158,6 +169,7 @@ impl Stats {
         self.errors.lock().clear();
         self.latencies.lock().fill(None);
         self.samples.lock().ring.clear();
+        self.next_sample_us.store(0, Relaxed);
     }
 
     /// Records the counters for INFO's instantaneous rates and updates the memory peak, at most
@@ -178,7 +190,14 @@ impl Stats {
             samples.ring.pop_front();
         }
         samples.ring.push_back((now, counts));
+        let next_us = self.microseconds_until(now + SAMPLE_INTERVAL);
+        self.next_sample_us.store(next_us, Relaxed);
         self.peak.fetch_max(bytes(), Relaxed);
+    }
+
+    #[inline]
+    fn microseconds_until(&self, time: Instant) -> u64 {
+        time.saturating_duration_since(self.started).as_micros() as u64
     }
 
     /// Returns the rates per second from the oldest sample of the last `SAMPLES` intervals up to
@@ -208,6 +227,18 @@ impl Stats {
     /// Updates the memory peak with the `current` bytes, and returns it.
     pub fn peak(&self, current: u64) -> u64 {
         self.peak.fetch_max(current, Relaxed).max(current)
+    }
+}
+
+impl Server {
+    /// Updates the rates and the peak memory that INFO reports, if a sample is due. Each turn calls
+    /// this, so until then it reads nothing that other threads change.
+    #[inline]
+    pub(crate) fn sample_statistics(&self, now: Instant, core: &EngineState) {
+        let stats = &self.stats;
+        if stats.microseconds_until(now) >= stats.next_sample_us.load(Relaxed) {
+            stats.sample(now, self.counters.throughput_totals(), || core.memory());
+        }
     }
 }
 

@@ -9,5 +9,6 @@ mod http;
 mod modules;
 mod replication;
 mod scripts;
+mod shared_reads;
 mod slow_scripts;
 mod tracking;

@@ -276,3 +276,14 @@ fn the_fast_path_agrees_with_the_general_one() {
         }
     }
 }
+
+#[test]
+fn the_key_of_a_request_is_found_without_parsing_it() {
+    let request = b"*3\r\n$3\r\nSET\r\n$4\r\nuser\r\n$1\r\nv\r\n";
+    assert_eq!(peek_key(request), Some(&b"user"[..]));
+    for len in 0..21 {
+        assert_eq!(peek_key(&request[..len]), None);
+    }
+    assert_eq!(peek_key(b"*1\r\n$4\r\nPING\r\n$1\r\nv\r\n"), None);
+    assert_eq!(peek_key(b"GET user\r\n"), None);
+}

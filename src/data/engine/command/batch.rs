@@ -3,7 +3,7 @@
 
 use bytes::Bytes;
 
-use pontoon_common::write_batch::WriteBatch;
+use pontoon_common::write_batch::{self, WriteBatch};
 use pontoon_keyspace::mutation::codec::Writer;
 use pontoon_keyspace::{Effects, Undos};
 
@@ -88,7 +88,15 @@ impl PendingBatch {
                 .map(Undos::of_same_size)
                 .or(next.effects.undo);
         }
+        if self.is_volatile() {
+            next.effects.rows = write_batch::discarding();
+        }
         next
+    }
+
+    /// Whether the batch belongs to a node without a log or a store; see `volatile`.
+    pub(crate) fn is_volatile(&self) -> bool {
+        write_batch::is_discarding(&self.effects.rows)
     }
 
     /// Whether the batch has no mutations.

@@ -440,7 +440,7 @@ impl Ctx<'_> {
     #[inline]
     pub(crate) fn locate_for_read(&mut self, key: &[u8]) -> Option<Position> {
         let position = self.locate(key);
-        evict::record_read(self.ks, self.db, key, position.is_some(), self.now);
+        evict::record_read(self.ks, (self.db, key), position, self.now);
         if position.is_some() {
             self.stats.hits += 1;
         } else {
@@ -669,11 +669,11 @@ impl Ctx<'_> {
 
 /// Whether a key, or any of its hash fields, has reached its expiry time.
 #[inline(always)]
-fn has_due(key: KeyRef<'_>, now: u64) -> bool {
+pub(crate) fn has_due(key: KeyRef<'_>, now: u64) -> bool {
     (1..=now).contains(&key.expire_at()) || key.earliest_field_expiry().is_some_and(|at| at <= now)
 }
 
-fn check_type<'a, T>(
+pub(crate) fn check_type<'a, T>(
     entry: Option<EntryRef<'a>>,
     get: impl Fn(ValueRef<'a>) -> Option<&'a T>,
 ) -> Result<Option<&'a T>, CommandError> {

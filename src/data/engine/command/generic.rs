@@ -11,7 +11,7 @@ pub(crate) mod sort;
 #[cfg(test)]
 mod tests;
 
-use super::table::Command;
+use super::table::{Command, ReadCommand};
 pub use dump::{build, used};
 pub use rename::destination_database;
 
@@ -20,10 +20,8 @@ pub(crate) const COMMANDS: &[Command] = &[
     databases::DBSIZE,
     keys::DEL,
     dump::DUMP,
-    keys::EXISTS,
     expire::EXPIRE,
     expire::EXPIREAT,
-    expire::EXPIRETIME,
     databases::FLUSHALL,
     databases::FLUSHDB,
     scan::KEYS,
@@ -38,8 +36,6 @@ pub(crate) const COMMANDS: &[Command] = &[
     expire::PERSIST,
     expire::PEXPIRE,
     expire::PEXPIREAT,
-    expire::PEXPIRETIME,
-    expire::PTTL,
     scan::RANDOMKEY,
     rename::RENAME,
     rename::RENAMENX,
@@ -50,7 +46,14 @@ pub(crate) const COMMANDS: &[Command] = &[
     sort::SORT_RO,
     databases::SWAPDB,
     keys::TOUCH,
+    keys::UNLINK,
+];
+
+pub(crate) const READS: &[ReadCommand] = &[
+    keys::EXISTS,
+    expire::EXPIRETIME,
+    expire::PEXPIRETIME,
+    expire::PTTL,
     expire::TTL,
     keys::TYPE,
-    keys::UNLINK,
 ];

@@ -15,7 +15,7 @@ mod write;
 
 pub use live::LiveHash;
 
-use super::table::Command;
+use super::table::{Command, ReadCommand};
 
 /// The latest expiry time of a field that Redis accepts, in the year 4199. Valkey and Pontoon
 /// accept later ones.
@@ -23,19 +23,13 @@ pub const REDIS_EXPIRE_AT_MAX: u64 = (1 << 46) - 1;
 
 pub(crate) const COMMANDS: &[Command] = &[
     write::HDEL,
-    read::HEXISTS,
     expire::HEXPIRE,
     expire::HEXPIREAT,
     expire::HEXPIRETIME,
-    read::HGET,
-    read::HGETALL,
     combined::HGETDEL,
     combined::HGETEX,
     write::HINCRBY,
     write::HINCRBYFLOAT,
-    read::HKEYS,
-    read::HLEN,
-    read::HMGET,
     write::HMSET,
     expire::HPERSIST,
     expire::HPEXPIRE,
@@ -47,7 +41,16 @@ pub(crate) const COMMANDS: &[Command] = &[
     write::HSET,
     combined::HSETEX,
     write::HSETNX,
-    read::HSTRLEN,
     expire::HTTL,
+];
+
+pub(crate) const READS: &[ReadCommand] = &[
+    read::HEXISTS,
+    read::HGET,
+    read::HGETALL,
+    read::HKEYS,
+    read::HLEN,
+    read::HMGET,
+    read::HSTRLEN,
     read::HVALS,
 ];

@@ -13,7 +13,7 @@ use pontoon_keyspace::mutation::Mutation;
 use pontoon_resp::ReplyBuffer;
 
 use super::settings::notify;
-use super::table::{Command, command};
+use super::table::{Command, ReadCommand, command};
 use super::{Args, CommandError, Ctx, args};
 
 pub(crate) const COMMANDS: &[Command] = &[
@@ -22,16 +22,13 @@ pub(crate) const COMMANDS: &[Command] = &[
     waiting::BLPOP,
     waiting::BRPOP,
     waiting::BRPOPLPUSH,
-    read::LINDEX,
     edit::LINSERT,
-    read::LLEN,
     pop::LMOVE,
     pop::LMPOP,
     pop::LPOP,
     read::LPOS,
     LPUSH,
     LPUSHX,
-    read::LRANGE,
     edit::LREM,
     edit::LSET,
     edit::LTRIM,
@@ -40,6 +37,8 @@ pub(crate) const COMMANDS: &[Command] = &[
     RPUSH,
     RPUSHX,
 ];
+
+pub(crate) const READS: &[ReadCommand] = &[read::LINDEX, read::LLEN, read::LRANGE];
 
 /// An end of a list.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

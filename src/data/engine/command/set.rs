@@ -6,19 +6,15 @@ mod random;
 #[cfg(test)]
 mod tests;
 
-use super::table::Command;
+use super::table::{Command, ReadCommand};
 
 pub(crate) const COMMANDS: &[Command] = &[
     members::SADD,
-    members::SCARD,
     algebra::SDIFF,
     algebra::SDIFFSTORE,
     algebra::SINTER,
     algebra::SINTERCARD,
     algebra::SINTERSTORE,
-    members::SISMEMBER,
-    members::SMEMBERS,
-    members::SMISMEMBER,
     members::SMOVE,
     random::SPOP,
     random::SRANDMEMBER,
@@ -26,4 +22,11 @@ pub(crate) const COMMANDS: &[Command] = &[
     members::SSCAN,
     algebra::SUNION,
     algebra::SUNIONSTORE,
+];
+
+pub(crate) const READS: &[ReadCommand] = &[
+    members::SCARD,
+    members::SISMEMBER,
+    members::SMEMBERS,
+    members::SMISMEMBER,
 ];

@@ -29,7 +29,7 @@ use pontoon_keyspace::types::stream::{Group, Id};
 use pontoon_resp::ReplyBuffer;
 
 use super::settings::notify;
-use super::table::Command;
+use super::table::{Command, ReadCommand};
 use super::{CommandError, Ctx, quoted};
 pub(super) use read::{parse_group, read_demands, read_layout};
 
@@ -53,16 +53,15 @@ pub(crate) const COMMANDS: &[Command] = &[
     info::XINFO_GROUPS,
     info::XINFO_HELP,
     info::XINFO_STREAM,
-    range::XLEN,
     release::XNACK,
     pending::XPENDING,
-    range::XRANGE,
     read::XREAD,
     read::XREADGROUP,
-    range::XREVRANGE,
     add::XSETID,
     add::XTRIM,
 ];
+
+pub(crate) const READS: &[ReadCommand] = &[range::XLEN, range::XRANGE, range::XREVRANGE];
 
 /// Decodes an entry into alternating field names and values.
 fn items(mut fields: &[u8]) -> impl Iterator<Item = &[u8]> + Clone {

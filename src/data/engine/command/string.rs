@@ -14,7 +14,7 @@ mod set;
 #[cfg(test)]
 mod tests;
 
-use super::table::Command;
+use super::table::{Command, ReadCommand};
 
 pub use range::byte_range;
 pub(crate) use range::bytes_of;
@@ -26,17 +26,14 @@ pub(crate) const COMMANDS: &[Command] = &[
     compare::DELEX,
     compare::DELIFEQ,
     compare::DIGEST,
-    get::GET,
     get::GETDEL,
     get::GETEX,
-    range::GETRANGE,
     set::GETSET,
     incr::INCR,
     incr::INCRBY,
     incr::INCRBYFLOAT,
     increx::INCREX,
     lcs::LCS,
-    get::MGET,
     set::MSET,
     set::MSETEX,
     set::MSETNX,
@@ -45,6 +42,12 @@ pub(crate) const COMMANDS: &[Command] = &[
     set::SETEX,
     set::SETNX,
     range::SETRANGE,
+];
+
+pub(crate) const READS: &[ReadCommand] = &[
+    get::GET,
+    range::GETRANGE,
+    get::MGET,
     range::STRLEN,
     range::SUBSTR,
 ];

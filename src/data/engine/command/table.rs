@@ -31,14 +31,29 @@ pub(crate) use pontoon_module::command;
 pub(crate) use spec::Runner;
 pub use spec::{Origin, Spec};
 
-use super::{FAMILIES, Handler, server_commands};
+use super::{FAMILIES, Handler, READ_FAMILIES, ReadHandler, server_commands};
 use lookup::NameIndex;
 
 /// The declaration of a command that is not in a module.
 pub(crate) type Command = pontoon_module::Command<Handler>;
 
+/// The declaration of a command that can also run while the engine's lock is shared. Its `run` is
+/// written with [`read!`].
+pub(crate) type ReadCommand = pontoon_module::Command<(Handler, ReadHandler)>;
+
+/// Makes both functions of a [`ReadCommand`] from one [`ReadHandler`].
+macro_rules! read {
+    ($handler:expr) => {{
+        const HANDLER: $crate::command::ReadHandler = $handler;
+        const EXCLUSIVE: $crate::command::Handler = |ctx, args, out| HANDLER(ctx, args, out);
+        (EXCLUSIVE, HANDLER)
+    }};
+}
+pub(crate) use read;
+
 /// The number of commands and subcommands.
-pub const COUNT: usize = count(FAMILIES) + count(server_commands::FAMILIES) + modules::COUNT;
+pub const COUNT: usize =
+    count(FAMILIES) + count(READ_FAMILIES) + count(server_commands::FAMILIES) + modules::COUNT;
 
 static TABLE: LazyLock<Table> = LazyLock::new(Table::build);
 
@@ -74,6 +89,7 @@ impl Table {
         let families = FAMILIES.iter().chain(server_commands::FAMILIES);
         let mut specs: Vec<Spec> = (families.copied().flatten())
             .map(|command| Spec::new(&command.declaration, command.run.map(Runner::Data)))
+            .chain(READ_FAMILIES.iter().copied().flatten().map(Spec::of_read))
             .chain(modules::specs())
             .collect();
         specs.sort_by_cached_key(sort_key);
@@ -107,7 +123,7 @@ fn sort_key(spec: &Spec) -> impl Ord + use<> {
     (origin == Origin::Module, command, subcommand)
 }
 
-const fn count(families: &[&[Command]]) -> usize {
+const fn count<C>(families: &[&[C]]) -> usize {
     match families {
         [] => 0,
         [first, rest @ ..] => first.len() + count(rest),

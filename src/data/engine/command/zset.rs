@@ -22,7 +22,7 @@ use pontoon_keyspace::mutation::Mutation;
 use pontoon_resp::ReplyBuffer;
 
 use super::settings::notify;
-use super::table::Command;
+use super::table::{Command, ReadCommand};
 use super::{CommandError, Ctx};
 
 pub(crate) const COMMANDS: &[Command] = &[
@@ -30,37 +30,40 @@ pub(crate) const COMMANDS: &[Command] = &[
     waiting::BZPOPMAX,
     waiting::BZPOPMIN,
     add::ZADD,
-    read::ZCARD,
-    query::ZCOUNT,
     algebra::ZDIFF,
     algebra::ZDIFFSTORE,
     add::ZINCRBY,
     algebra::ZINTER,
     algebra::ZINTERCARD,
     algebra::ZINTERSTORE,
-    query::ZLEXCOUNT,
     remove::ZMPOP,
-    read::ZMSCORE,
     remove::ZPOPMAX,
     remove::ZPOPMIN,
     random::ZRANDMEMBER,
-    query::ZRANGE,
-    query::ZRANGEBYLEX,
-    query::ZRANGEBYSCORE,
     query::ZRANGESTORE,
-    read::ZRANK,
     remove::ZREM,
     remove::ZREMRANGEBYLEX,
     remove::ZREMRANGEBYRANK,
     remove::ZREMRANGEBYSCORE,
+    read::ZSCAN,
+    algebra::ZUNION,
+    algebra::ZUNIONSTORE,
+];
+
+pub(crate) const READS: &[ReadCommand] = &[
+    read::ZCARD,
+    query::ZCOUNT,
+    query::ZLEXCOUNT,
+    read::ZMSCORE,
+    query::ZRANGE,
+    query::ZRANGEBYLEX,
+    query::ZRANGEBYSCORE,
+    read::ZRANK,
     query::ZREVRANGE,
     query::ZREVRANGEBYLEX,
     query::ZREVRANGEBYSCORE,
     read::ZREVRANK,
-    read::ZSCAN,
     read::ZSCORE,
-    algebra::ZUNION,
-    algebra::ZUNIONSTORE,
 ];
 
 /// An owned copy of a member, with its score.

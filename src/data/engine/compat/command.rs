@@ -7,32 +7,36 @@ use crate::EngineState;
 use crate::command::acl::{self, Denied, Selector, User};
 use crate::command::batch::Savepoint;
 use crate::command::propagate::{self, Record};
-use crate::command::table::Command;
+use crate::command::table::{Command, ReadCommand};
 use crate::command::{self, Args, Handler, Tracking, handler_of, tracking};
 use crate::propagate::record_command;
 
 /// Defines the list of each family's names and handlers.
 macro_rules! families {
-    ($($list:ident $family:ident,)*) => {$(
-        pub const $list: &[(&str, Handler)] =
-            &handlers::<{ count_handlers(command::$family::COMMANDS) }>(command::$family::COMMANDS);
+    ($($list:ident $family:ident $reads:expr,)*) => {$(
+        pub const $list: &[(&str, Handler)] = {
+            const COMMANDS: &[Command] = command::$family::COMMANDS;
+            &handlers::<{ count_handlers(COMMANDS) + count_handlers($reads) }>(COMMANDS, $reads)
+        };
     )*};
 }
 
+const NO_READS: &[ReadCommand] = &[];
+
 families! {
-    BITMAP bitmap,
-    GENERIC generic,
-    GEO geo,
-    HASH hash,
-    HYPERLOGLOG hyperloglog,
-    LIST list,
-    SET set,
-    STREAM stream,
-    STRING string,
-    ZSET zset,
+    BITMAP bitmap NO_READS,
+    GENERIC generic command::generic::READS,
+    GEO geo NO_READS,
+    HASH hash command::hash::READS,
+    HYPERLOGLOG hyperloglog NO_READS,
+    LIST list command::list::READS,
+    SET set command::set::READS,
+    STREAM stream command::stream::READS,
+    STRING string command::string::READS,
+    ZSET zset command::zset::READS,
 }
 
-const fn count_handlers(mut commands: &[Command]) -> usize {
+const fn count_handlers<H>(mut commands: &[pontoon_module::Command<H>]) -> usize {
     let mut count = 0;
     while let [command, rest @ ..] = commands {
         count += command.run.is_some() as usize;
@@ -41,7 +45,10 @@ const fn count_handlers(mut commands: &[Command]) -> usize {
     count
 }
 
-const fn handlers<const N: usize>(mut commands: &[Command]) -> [(&'static str, Handler); N] {
+const fn handlers<const N: usize>(
+    mut commands: &[Command],
+    mut reads: &[ReadCommand],
+) -> [(&'static str, Handler); N] {
     let placeholder: Handler = |_, _, _| Ok(());
     let mut handlers = [("", placeholder); N];
     let mut count = 0;
@@ -51,6 +58,13 @@ const fn handlers<const N: usize>(mut commands: &[Command]) -> [(&'static str, H
             count += 1;
         }
         commands = rest;
+    }
+    while let [read, rest @ ..] = reads {
+        if let Some((handler, _)) = read.run {
+            handlers[count] = (read.declaration.name, handler);
+            count += 1;
+        }
+        reads = rest;
     }
     handlers
 }

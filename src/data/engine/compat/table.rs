@@ -7,6 +7,7 @@
 
 use std::sync::LazyLock;
 
+use pontoon_module::Command;
 use pontoon_module::declaration::Declaration;
 
 pub use super::ids::CommandId;
@@ -14,10 +15,9 @@ pub use super::ids::CommandId;
 use super::ids::COMMANDS;
 use crate::command::table::lookup::{SLOTS, first_slot};
 use crate::command::table::{
-    self, Argument, Categories, Channels, Command, Flags, Group, KeyRange, KeySpec, Keys, Unknown,
-    derived,
+    self, Argument, Categories, Channels, Flags, Group, KeyRange, KeySpec, Keys, Unknown, derived,
 };
-use crate::command::{FAMILIES, server_commands};
+use crate::command::{FAMILIES, READ_FAMILIES, server_commands};
 
 /// The number of commands and subcommands.
 pub const COUNT: usize = COMMANDS.len();
@@ -26,6 +26,7 @@ pub const COUNT: usize = COMMANDS.len();
 pub static SPECS: [Spec; COUNT] = {
     let mut declarations = Declarations([None; SLOTS]);
     declarations.add(FAMILIES);
+    declarations.add(READ_FAMILIES);
     declarations.add(server_commands::FAMILIES);
 
     let mut specs = [const { declared(CommandId::Acl, &Declaration::DEFAULT) }; COUNT];
@@ -290,7 +291,7 @@ const fn is_subcommand(name: &str, parent: &str) -> bool {
 struct Declarations([Option<&'static Declaration>; SLOTS]);
 
 impl Declarations {
-    const fn add(&mut self, mut families: &[&'static [Command]]) {
+    const fn add<H>(&mut self, mut families: &[&'static [Command<H>]]) {
         while let [family, other_families @ ..] = families {
             let mut commands = *family;
             while let [Command { declaration, .. }, other_commands @ ..] = commands {

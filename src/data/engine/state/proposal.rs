@@ -228,7 +228,13 @@ impl EngineState {
             .group_commit
             .finish_hold(proposed_us, size.changes);
 
-        let payloads = self.encode_entries(epoch, batch, pending.mutations);
+        // Only this node applies a volatile batch, for which it needs no more than the header.
+        let mutations = if pending.is_volatile() {
+            Writer::default()
+        } else {
+            pending.mutations
+        };
+        let payloads = self.encode_entries(epoch, batch, mutations);
         let next_gen_before = std::mem::replace(&mut self.proposals.next_gen, self.ks.next_gen());
         self.in_flight.push_back(InFlight {
             batch,

@@ -28,7 +28,9 @@ impl Keyspace {
         if let Some(handle) = handle {
             let old = packed_string(table.at(handle))?;
             record.access = old.access;
-            totals.digest = totals.digest.wrapping_sub(digest_of(&old));
+            totals.digest = totals
+                .digest
+                .wrapping_sub(digest_of(&old, self.maintains_digest));
             if let Some(undo) = &mut effects.undo {
                 undo.push_record(db, &old);
             }
@@ -47,7 +49,9 @@ impl Keyspace {
             totals.bytes = table.bytes();
         }
 
-        totals.digest = totals.digest.wrapping_add(digest_of(&record));
+        totals.digest = totals
+            .digest
+            .wrapping_add(digest_of(&record, self.maintains_digest));
         rows::put_string(slot, key, value, expire_at, &mut effects.rows);
         Some(())
     }
@@ -64,7 +68,9 @@ impl Keyspace {
         let handle = handle?;
         let old = packed_string(table.at(handle))?;
 
-        totals.digest = totals.digest.wrapping_sub(digest_of(&old));
+        totals.digest = totals
+            .digest
+            .wrapping_sub(digest_of(&old, self.maintains_digest));
         if let Some(undo) = &mut effects.undo {
             undo.push_record(db, &old);
         }
@@ -83,6 +89,11 @@ fn packed_string(key: KeyRef<'_>) -> Option<Record<'_>> {
     }
 }
 
-fn digest_of(string: &Record<'_>) -> u128 {
+/// Like [`digest::term`], for a packed string.
+#[inline]
+fn digest_of(string: &Record<'_>, is_maintained: bool) -> u128 {
+    if !is_maintained {
+        return 0;
+    }
     digest::string(string.key, string.payload, string.expire_at)
 }

@@ -12,7 +12,7 @@ use super::hints::Journal;
 use super::s3fifo::{self, S3Fifo};
 use super::{Policy, Ranking, Settings};
 use crate::mutation::Mutation;
-use crate::{Diverged, Effects, Keys, Keyspace, tiering};
+use crate::{Diverged, Effects, Keys, Keyspace, Position, tiering};
 
 /// Maps each S3-FIFO policy name to the LFU [`Policy`] that evicts from the same keys. `Policy` is
 /// part of the stable public API, so it cannot gain variants for S3-FIFO.
@@ -217,24 +217,50 @@ pub fn record_replicated_use(
 
 /// Reports a keyspace hit or miss to the hit-ratio estimator.
 #[inline]
-pub fn record_read(keyspace: &mut Keyspace, db: u32, key: &[u8], hit: bool, now_ms: u64) {
+pub fn record_read(
+    keyspace: &mut Keyspace,
+    (db, key): (u32, &[u8]),
+    position: Option<Position>,
+    now_ms: u64,
+) {
     if keyspace.usage.estimator.is_some() {
-        estimate_read(keyspace, db, key, hit, now_ms);
+        let hash = keyspace.hash_of(db, key);
+        estimate_read(keyspace, (db, hash), position, now_ms);
     }
 }
 
-fn estimate_read(keyspace: &mut Keyspace, db: u32, key: &[u8], hit: bool, now_ms: u64) {
+/// Like [`record_read`], for a key whose hash is known.
+pub fn estimate_read(
+    keyspace: &mut Keyspace,
+    (db, hash): (u32, u64),
+    position: Option<Position>,
+    now_ms: u64,
+) {
     let Some(mut estimator) = keyspace.usage.estimator.take() else {
         return;
     };
-    let id = key_id(db, keyspace.hash_of(db, key));
+
+    let id = key_id(db, hash);
     // A key that is not copied yet would count as a miss.
     if estimator.samples(id) && estimator.uncopied.is_none() {
-        let found = hit.then(|| keyspace.key(db, key)).flatten();
+        let found = position.map(|position| keyspace.key_at(db, position));
         estimator.read(id, db, found, now_ms);
     }
-    estimator.count(hit, &mut keyspace.usage.totals);
+    estimator.count(position.is_some(), &mut keyspace.usage.totals);
     keyspace.usage.estimator = Some(estimator);
+}
+
+/// Whether [`estimate_read`] has anything to do.
+#[inline]
+pub fn is_estimating(keyspace: &Keyspace) -> bool {
+    keyspace.usage.estimator.is_some()
+}
+
+/// Whether [`record_use`] may change anything for a key with this access word. Under LRU, only the
+/// first use in each second does.
+#[inline]
+pub fn counts_use(keyspace: &Keyspace, word: u32, now_ms: u64, settings: &Settings) -> bool {
+    keyspace.usage.s3fifo.is_some() || settings.policy.is_lfu() || word != super::lru_clock(now_ms)
 }
 
 /// Reports to the hit-ratio estimator that a client deleted a key that does not exist. A simulated

@@ -111,7 +111,7 @@ impl Undo {
             Undo::SetMember { member, .. }
             | Undo::ZSetMember { member, .. }
             | Undo::FieldExpiry { field: member, .. } => member.heap_bytes(),
-            Undo::ListPopped { values, .. } => values.iter().map(|value| value.len()).sum(),
+            Undo::ListPopped { value, .. } => value.len(),
             Undo::Stream { step, .. } => step.retained(),
             Undo::System { was, .. } => was.as_ref().map_or(0, |was| was.len()),
             Undo::Created { .. }

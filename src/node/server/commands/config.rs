@@ -31,7 +31,7 @@ use pontoon_keyspace::system::Table;
 use pontoon_resp::ReplyBuffer;
 use pontoon_resp::{glob, number};
 
-use crate::dispatch::{Exec, Handler};
+use crate::dispatch::{Exec, Handler, tally};
 use crate::{Server, authorize};
 use live::{ReadContext, WriteContext};
 use table::{HIDDEN, IMMUTABLE, PARAMETERS, PROTECTED, Parameter};
@@ -409,6 +409,7 @@ fn check_file_limit(maxclients: &str) -> Result<(), String> {
 }
 
 fn resetstat(exec: &mut Exec<'_>, _: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
+    tally::publish_all(exec.server);
     exec.server.counters.reset();
     exec.server.clients.http.reset_counters();
     exec.server.stats.reset();

@@ -14,7 +14,7 @@ use pontoon_engine::command::{Args, CommandError};
 use pontoon_resp::ReplyBuffer;
 use pontoon_settings::Setting;
 
-use crate::dispatch::{Exec, Handler};
+use crate::dispatch::{Exec, Handler, tally};
 use crate::shards::{gather, guests};
 
 pub use memory::Memory;
@@ -69,6 +69,7 @@ fn info(exec: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<()
     let default = requested.is_empty() || has("default");
     let is_tiered = pontoon_engine::tiering::is_active(exec.core);
 
+    tally::publish_all(exec.server);
     let mut text = String::new();
     for (name, title, is_default, write) in SECTIONS {
         let named = has(name) || *name == "modules" && has("module_list");

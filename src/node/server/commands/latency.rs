@@ -8,7 +8,7 @@ use pontoon_engine::command::table::{self, Spec};
 use pontoon_engine::command::{Args, CommandError, quoted};
 use pontoon_resp::ReplyBuffer;
 
-use crate::dispatch::{Exec, Handler, wall_us};
+use crate::dispatch::{Exec, Handler, tally, wall_us};
 use crate::stats::Series;
 
 pub const COMMANDS: &[(&str, Handler)] = &[
@@ -139,6 +139,7 @@ fn histogram(
     args: Args<'_>,
     out: &mut ReplyBuffer,
 ) -> Result<(), CommandError> {
+    tally::publish_all(exec.server);
     let header = out.deferred();
     let mut written = 0;
     if args.len() == 2 {

@@ -28,6 +28,12 @@ impl EarlyReplies {
         self.shown.is_some()
     }
 
+    /// Whether none of the writes that the client has seen can have been undone, if this is the
+    /// engine's current era.
+    pub(super) fn is_of_era(&self, era: u64) -> bool {
+        self.shown.is_none_or(|(shown_in, _)| shown_in == era)
+    }
+
     /// Whether the connection had `async` durability when it last held the engine lock.
     pub(super) fn was_async(&self) -> bool {
         self.was_async
@@ -95,10 +101,17 @@ pub(super) fn open_window(
     core: &mut EngineState,
     session: &mut Session,
 ) -> Option<u64> {
-    if durability::mode(core) == Durability::Sync && !session.is_async(core) {
+    if !needs_window(core, session) {
         return None;
     }
     durability::open_window(&server.engine, core)
+}
+
+/// Whether [`open_window`] has something to do.
+#[inline]
+pub(super) fn needs_window(core: &EngineState, session: &mut Session) -> bool {
+    durability::can_open_window(core)
+        && (durability::mode(core) == Durability::Async || session.is_async(core))
 }
 
 /// Sends clients with `async` durability the invalidations for tracked keys that have changed since

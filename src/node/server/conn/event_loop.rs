@@ -133,6 +133,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
 
         // Let the thread's other ready connections read too. Their turns under the engine's lock
         // then follow each other, while another thread is busy with its sockets.
+        self.announce_key();
         Break(yield_to_others(cx))
     }
 

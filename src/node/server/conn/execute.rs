@@ -19,7 +19,8 @@
 //! 8. **Reply.** `Conn::send_committed_replies` (`event_loop`) writes to the socket.
 //!
 //! A read of committed data skips stages 6 and 7. With `async` durability, a write's reply need not
-//! wait for them either (`Conn::release_async_replies`).
+//! wait for them either (`Conn::release_async_replies`). Plain reads take a shorter way through
+//! stages 3 to 5, on which they share the lock with other threads (`shared`).
 //!
 //! Invariant: the batch that each reply waits for is decided before the engine's lock is released.
 
@@ -44,8 +45,10 @@ use pontoon_resp::ProtocolError;
 
 use super::pipeline::Pipeline;
 use super::routing;
+use super::shared::{self, Left};
 use super::{BlockedRequest, Conn, Need, early_replies, shrink_if_empty};
-use crate::dispatch::{self, Blocked, Delay, DispatchResult, LastCommand, Tally};
+use crate::dispatch::tally::Tally;
+use crate::dispatch::{self, Blocked, Delay, DispatchResult, LastCommand};
 use crate::limits::COMMANDS_PER_TURN_MAX;
 use crate::scripts::worker;
 use crate::{Server, Session};
@@ -79,20 +82,45 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
             return true;
         }
 
+        shared::prefetch_announced(server);
         let mut requests = Pipeline::default();
-        requests.is_routing = self.router.is_some();
         self.parse_requests(&mut requests);
-        if requests.is_routing && self.forward_all(&mut requests, cx) {
+        if self.forward_all(&mut requests, cx) {
             return true;
         }
 
         self.replies.prefetch_room(requests.count());
+        let unread = self.input.len();
+        match self.execute_shared(server, &mut requests, cx) {
+            Left::All => self.execute_exclusively(server, &mut requests, cx),
+            Left::Nothing => {
+                self.offer_to_standby();
+                self.input.len() < unread
+            }
+            Left::Some => {
+                let has_read = self.input.len() < unread;
+                requests = Pipeline::default();
+                self.parse_requests(&mut requests);
+                self.forward_all(&mut requests, cx)
+                    || self.execute_exclusively(server, &mut requests, cx)
+                    || has_read
+            }
+        }
+    }
+
+    /// Runs a turn in which no other thread holds the lock. Returns whether it made progress.
+    fn execute_exclusively(
+        &mut self,
+        server: &Server,
+        requests: &mut Pipeline,
+        cx: &mut Context<'_>,
+    ) -> bool {
         let Some(mut core) = server.engine.try_lock() else {
-            self.postpone_requests(&requests);
+            self.postpone_requests(requests);
             return self.execute_busy(cx);
         };
         if server.engine.is_paused(cx.waker()) {
-            self.postpone_requests(&requests);
+            self.postpone_requests(requests);
             return false;
         }
         if self.early.close_if_undone(&mut core, &self.session) {
@@ -100,11 +128,13 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
         }
 
         let mut turn = self.begin_turn(server, &mut core);
-        self.run_requests(&mut core, &mut requests, &mut turn);
+        self.run_requests(&mut core, requests, &mut turn);
         self.confirm_leadership(&mut core, &turn);
         self.release_async_replies(&mut core, &turn);
         self.subscribe_to_commits(&mut core, cx);
-        let now = self.sample_statistics(&core);
+        // Reuse the last command's end time, which saves reading the clock.
+        let now = self.session.timing.take_now();
+        server.sample_statistics(now, &core);
         let batch_bytes = core.pending_bytes();
         drop(core);
 
@@ -112,7 +142,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
         self.end_turn(turn, batch_bytes, now)
     }
 
-    /// Parses the first requests in the input buffer, which needs no lock.
+    /// Parses the first requests in the input buffer, and finds their shards and the hashes of
+    /// their keys. All this needs no lock.
     fn parse_requests(&mut self, requests: &mut Pipeline) {
         let live = &self.server.live;
         self.parser.bulk_len_max = live.bulk_len_max.load(Relaxed);
@@ -121,10 +152,16 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
         self.session.buffers.output = 0;
         self.retry_at = None;
 
-        if self.session.login.authenticated
-            || requests.is_routing && self.server.users.load().open()
-        {
+        requests.is_routing = self.router.is_some();
+        if self.session.login.authenticated || self.server.users.load().open() {
             requests.parse(&mut self.parser, &self.input);
+        }
+        if let Some(router) = &mut self.router {
+            router.review_forwarding();
+            requests.find_targets(router, &self.input);
+        }
+        if let Some(seed) = self.seed {
+            requests.hash_keys(seed, &self.input);
         }
     }
 
@@ -142,6 +179,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
         self.has_backlog |= std::mem::take(&mut self.input_unexamined);
         lock_times::attribute(core, Cause::Commands);
         core.tick();
+        self.seed = Some(core.ks.seed);
         self.prepare_router(core);
 
         // Discard the previous command's timestamps: it may have run long ago on the worker thread.
@@ -212,9 +250,13 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
     ) -> bool {
         let buffer = (&self.input[..], turn.consumed);
         let authenticated = self.session.login.authenticated || core.users.open();
-        let keys = (&mut core.ks, self.session.db);
-        match requests.step(&mut self.parser, buffer, authenticated, keys) {
-            Ok(is_complete) => is_complete,
+        let keys = (&core.ks, self.session.db);
+        match requests.advance(&mut self.parser, buffer, authenticated, keys) {
+            Ok(false) => false,
+            Ok(true) => {
+                requests.use_hint(&mut core.ks, &self.input[turn.consumed..]);
+                true
+            }
             Err(error) => {
                 self.close_with_error(&error);
                 turn.ran += 1;
@@ -427,15 +469,6 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
         }
     }
 
-    /// Updates the rates and the peak memory that INFO reports. Returns the current time.
-    fn sample_statistics(&mut self, core: &EngineState) -> Instant {
-        // Reuse the last command's end time, which saves reading the clock.
-        let now = self.session.timing.take_now();
-        let totals = self.server.counters.throughput_totals();
-        self.server.stats.sample(now, totals, || core.memory());
-        now
-    }
-
     /// Removes the requests that ran from the input, and does the bookkeeping that needs no lock.
     /// `batch_bytes` is the size that the pending batch reached. Returns whether the turn made
     /// progress.
@@ -445,27 +478,42 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
             "each reply has its batch"
         );
         drop((turn.credit, turn.tally));
-        pressure::note_growth(turn.consumed + batch_bytes.saturating_sub(turn.batch_bytes));
+        pressure::note_growth(batch_bytes.saturating_sub(turn.batch_bytes));
 
         let is_paused =
             turn.delay.is_some_and(Delay::counts_as_blocked) && self.session.timing.sleep.is_none();
         self.count_blocked(is_paused || self.blocked.is_some());
-        self.consume(turn.consumed);
-        shrink_if_empty(&mut self.input);
+        self.finish_requests(turn.consumed, now);
 
-        self.record_input_size();
-        self.session.buffers.output = self.replies.len();
-        self.session.buffers.room = self.replies.retained_capacity();
-        self.session.publish_info_at(now);
-
-        if turn.ran > 0 && self.need.is_none() && self.standby_can_take_over() {
-            self.need = Some(Need::ForwardingNode);
+        if turn.ran > 0 {
+            self.offer_to_standby();
         }
         if let Some((args, len)) = turn.slow_request {
             self.restart_on_worker(args, len);
             return true;
         }
         turn.ran > 0 || self.need.is_some()
+    }
+
+    /// Removes `len` bytes of requests that ran from the input, and updates what CLIENT LIST shows.
+    #[inline]
+    pub(super) fn finish_requests(&mut self, len: usize, now: Instant) {
+        pressure::note_growth(len);
+        self.consume(len);
+        shrink_if_empty(&mut self.input);
+
+        self.record_input_size();
+        self.session.buffers.output = self.replies.len();
+        self.session.buffers.room = self.replies.retained_capacity();
+        self.session.publish_info_at(now);
+    }
+
+    /// Hands a forwarded session back, if the standby that forwards it can serve it from here on.
+    #[inline]
+    fn offer_to_standby(&mut self) {
+        if self.need.is_none() && self.standby_can_take_over() {
+            self.need = Some(Need::ForwardingNode);
+        }
     }
 
     pub(super) fn record_input_size(&mut self) {

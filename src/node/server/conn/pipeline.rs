@@ -12,7 +12,8 @@ use std::ops::Range;
 use smallvec::SmallVec;
 
 use pontoon_keyspace::Keyspace;
-use pontoon_keyspace::hints::{GROUP_LEN, Hints};
+use pontoon_keyspace::hints::{GROUP_LEN, Hint, Hints};
+use pontoon_keyspace::types::Seed;
 use pontoon_resp::{Parser, ProtocolError, Span};
 
 use crate::limits::COMMANDS_PER_TURN_MAX;
@@ -41,6 +42,8 @@ pub(super) struct Pipeline {
     targets: SmallVec<[Option<Target>; REQUESTS_MAX]>,
     /// The client has a router, so a whole turn is parsed before the engine's lock is taken.
     pub(super) is_routing: bool,
+    /// [`Pipeline::find_targets`] has found that every request can be forwarded to another shard.
+    pub(super) are_all_remote: bool,
 }
 
 struct ParsedRequest {
@@ -58,7 +61,7 @@ impl Pipeline {
     pub(super) fn parse(&mut self, parser: &mut Parser, buffer: &[u8]) {
         self.is_fresh = self.parse_group(parser, buffer, true).is_ok();
         if !self.is_fresh {
-            // Ignore the protocol error here: `step` parses the request again and returns the
+            // Ignore the protocol error here: `advance` parses the request again and returns the
             // error.
             parser.restart();
         }
@@ -69,12 +72,12 @@ impl Pipeline {
     /// # Errors
     /// Fails if the request violates the protocol; see [`Parser::next`].
     #[inline]
-    pub(super) fn step(
+    pub(super) fn advance(
         &mut self,
         parser: &mut Parser,
         (buffer, at): (&[u8], usize),
         authenticated: bool,
-        (keyspace, db): (&mut Keyspace, u32),
+        (keyspace, db): (&Keyspace, u32),
     ) -> Result<bool, ProtocolError> {
         if !std::mem::take(&mut self.is_fresh) {
             self.current += 1;
@@ -86,14 +89,35 @@ impl Pipeline {
             return Ok(false);
         }
 
-        let buffer = &buffer[at..];
         if self.current == 0 {
-            self.prefetch_keys(buffer, keyspace, db);
+            let keys = keys(&self.requests, &buffer[at..]);
+            self.hints.prefetch(keyspace, db, keys);
         }
+        Ok(true)
+    }
+
+    /// Lets the keyspace find the current request's key without a search. `buffer` starts with that
+    /// request. Each request must call either this or [`Pipeline::take_hint`].
+    #[inline]
+    pub(super) fn use_hint(&mut self, keyspace: &mut Keyspace, buffer: &[u8]) {
         if let Some(key) = self.requests[self.current].key {
             self.hints.use_next(keyspace, &buffer[key.range()]);
         }
-        Ok(true)
+    }
+
+    /// Returns the hint for the current request's first argument.
+    #[inline]
+    pub(super) fn take_hint(&mut self) -> Option<Hint> {
+        let key = self.requests[self.current].key;
+        key.map(|_| self.hints.take_next())
+    }
+
+    /// Hashes the keys of the requests that [`Pipeline::parse`] has found at the start of `buffer`.
+    #[inline]
+    pub(super) fn hash_keys(&mut self, seed: Seed, buffer: &[u8]) {
+        if !self.requests.is_empty() {
+            self.hints.hash(seed, keys(&self.requests, buffer));
+        }
     }
 
     fn parse_group(
@@ -147,10 +171,9 @@ impl Pipeline {
         Ok(())
     }
 
-    /// Finds the slots of the parsed requests, with which `buffer` starts. Returns whether all of
-    /// them can be forwarded to other shards.
-    pub(super) fn find_targets(&mut self, router: &Router, mut buffer: &[u8]) -> bool {
-        let mut are_all_remote = true;
+    /// Finds the slots of the parsed requests, with which `buffer` starts.
+    pub(super) fn find_targets(&mut self, router: &Router, mut buffer: &[u8]) {
+        self.are_all_remote = true;
         let mut args = SmallVec::<[&[u8]; 16]>::new();
         for request in &mut self.requests {
             let (bytes, rest) = buffer.split_at(request.len);
@@ -167,10 +190,9 @@ impl Pipeline {
             if target.is_some_and(|target| !router.is_local(target)) {
                 request.key = None;
             } else {
-                are_all_remote = false;
+                self.are_all_remote = false;
             }
         }
-        are_all_remote
     }
 
     /// Returns the target and the length of each request, up to the first without a target.
@@ -185,15 +207,19 @@ impl Pipeline {
         self.targets.get(self.current).copied().flatten()
     }
 
-    /// Prefetches the keys of all requests. `buffer` starts with the first request.
-    #[inline(never)]
-    fn prefetch_keys(&mut self, mut buffer: &[u8], keyspace: &Keyspace, db: u32) {
-        let keys = self.requests.iter().filter_map(|request| {
-            let (bytes, rest) = buffer.split_at(request.len);
-            buffer = rest;
-            Some(&bytes[request.key?.range()])
-        });
-        self.hints.prefetch(keyspace, db, keys);
+    /// Returns the command name and the target of each request. `buffer` starts with the first one.
+    #[inline]
+    pub(super) fn names<'b>(
+        &'b self,
+        mut buffer: &'b [u8],
+    ) -> impl Iterator<Item = (Option<&'b [u8]>, Option<Target>)> {
+        self.requests.iter().enumerate().map(move |(i, request)| {
+            let bytes = request.unquoted.as_deref().unwrap_or(buffer);
+            buffer = &buffer[request.len..];
+            let name = self.spans[request.spans.clone()].first();
+            let target = self.targets.get(i).copied().flatten();
+            (name.map(|span| &bytes[span.range()]), target)
+        })
     }
 
     /// Returns the number of parsed requests.
@@ -240,4 +266,14 @@ impl Pipeline {
             parser.restart();
         }
     }
+}
+
+/// Returns the keys that are worth prefetching. `buffer` starts with the first request.
+#[inline]
+fn keys<'b>(requests: &[ParsedRequest], mut buffer: &'b [u8]) -> impl Iterator<Item = &'b [u8]> {
+    requests.iter().filter_map(move |request| {
+        let (bytes, rest) = buffer.split_at(request.len);
+        buffer = rest;
+        Some(&bytes[request.key?.range()])
+    })
 }

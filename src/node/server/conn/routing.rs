@@ -5,18 +5,17 @@ use std::future::poll_fn;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::task::Context;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
 
-use pontoon_common::memory::pressure;
 use pontoon_engine::EngineState;
 use pontoon_engine::command::Args;
 use pontoon_keyspace::shard::Ownership;
 use pontoon_resp::{ReplyBuffer, slot};
 
 use super::pipeline::Pipeline;
-use super::{Conn, lock_or_retry, shrink_if_empty};
+use super::{Conn, lock_or_retry};
 use crate::forward::CLOSE_TIMEOUT;
 use crate::pending_replies::PendingReplies;
 use crate::pubsub::Kind;
@@ -44,16 +43,13 @@ pub(super) fn route(
 }
 
 impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
-    /// Finds the shards of the parsed requests. If all are for other shards, forwards them in a
-    /// turn without the engine's lock, and returns whether it has forwarded any.
+    /// If all parsed requests are for other shards, forwards them in a turn without the engine's
+    /// lock. Returns whether it has forwarded any.
+    #[inline]
     pub(super) fn forward_all(&mut self, requests: &mut Pipeline, cx: &mut Context<'_>) -> bool {
-        let Some(router) = &mut self.router else {
+        let Some(router) = self.router.as_mut().filter(|_| requests.are_all_remote) else {
             return false;
         };
-        router.review_forwarding();
-        if !requests.find_targets(router, &self.input) {
-            return false;
-        }
 
         self.replies.begin_turn();
         let mut consumed = 0;
@@ -70,15 +66,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
 
         requests.finish(&mut self.parser, consumed);
         self.send_routed_requests(cx);
-        pressure::note_growth(consumed);
-
         self.has_backlog |= std::mem::take(&mut self.input_unexamined);
         self.count_blocked(false);
-        self.consume(consumed);
-        shrink_if_empty(&mut self.input);
-        self.record_input_size();
-        self.session.buffers.output = self.replies.len();
-        self.session.publish_info();
+        self.finish_requests(consumed, Instant::now());
         true
     }
 

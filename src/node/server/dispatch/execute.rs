@@ -518,9 +518,6 @@ fn call_server_handler(
     }
 
     if let Some(handler) = commands::handler_of(spec) {
-        // Publish this thread's pending counts first, because the command may read or reset the
-        // statistics.
-        tally::publish(server);
         let mut exec = Exec::new(server, core, session);
 
         let handler = if shards::is_request(exec.session, args) {

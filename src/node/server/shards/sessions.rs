@@ -113,7 +113,8 @@ pub fn receiver(server: &Arc<Server>, pool: Pool) -> shard_transport::Receiver {
     let server = Arc::downgrade(server);
     Arc::new(move |incoming| {
         let server = server.upgrade().ok_or(io::ErrorKind::ConnectionReset)?;
-        listener::assign(&pool, accept(server, incoming)?);
+        let addr = Some(incoming.addr);
+        listener::assign_from(&pool, accept(server, incoming)?, addr);
         Ok(())
     })
 }

@@ -7,8 +7,8 @@ use pontoon_resp::ReplyBuffer;
 
 use crate::command::args as arg;
 use crate::command::settings::notify;
-use crate::command::table::{Command, command};
-use crate::command::{Args, CommandError, Ctx, quoted};
+use crate::command::table::{Command, ReadCommand, command, read};
+use crate::command::{Args, CommandError, Ctx, Lookups, quoted};
 
 /// The condition under which an expiry time is set: NX, XX, GT or LT.
 #[derive(Default)]
@@ -202,7 +202,7 @@ pub(super) fn pexpireat(
 /// Replies with -2 for a missing key, -1 for a key without expiry, and otherwise with
 /// `convert(expire_at, now)`, both in cluster time.
 fn reply_expiry(
-    ctx: &mut Ctx<'_>,
+    ctx: &mut dyn Lookups,
     args: Args<'_>,
     out: &mut ReplyBuffer,
     convert: impl Fn(u64, u64) -> u64,
@@ -212,12 +212,12 @@ fn reply_expiry(
     out.int(match at {
         None => -2,
         Some(0) => -1,
-        Some(at) => convert(offset.to_cluster(at), offset.to_cluster(ctx.now)) as i64,
+        Some(at) => convert(offset.to_cluster(at), offset.to_cluster(ctx.now())) as i64,
     });
     Ok(())
 }
 
-pub(super) const TTL: Command = command! {
+pub(super) const TTL: ReadCommand = command! {
     name: "ttl",
     summary: "Returns a key's remaining time to live in seconds.",
     arguments: "key",
@@ -229,11 +229,11 @@ pub(super) const TTL: Command = command! {
     needs_values: Never,
     tips: [NONDETERMINISTIC_OUTPUT],
     keys: [one(1, RO | ACCESS)],
-    run: ttl,
+    run: read!(ttl),
 };
 
 pub(super) fn ttl(
-    ctx: &mut Ctx<'_>,
+    ctx: &mut dyn Lookups,
     args: Args<'_>,
     out: &mut ReplyBuffer,
 ) -> Result<(), CommandError> {
@@ -242,7 +242,7 @@ pub(super) fn ttl(
     })
 }
 
-pub(super) const PTTL: Command = command! {
+pub(super) const PTTL: ReadCommand = command! {
     name: "pttl",
     summary: "Returns a key's remaining time to live in milliseconds.",
     arguments: "key",
@@ -254,18 +254,18 @@ pub(super) const PTTL: Command = command! {
     needs_values: Never,
     tips: [NONDETERMINISTIC_OUTPUT],
     keys: [one(1, RO | ACCESS)],
-    run: pttl,
+    run: read!(pttl),
 };
 
 pub(super) fn pttl(
-    ctx: &mut Ctx<'_>,
+    ctx: &mut dyn Lookups,
     args: Args<'_>,
     out: &mut ReplyBuffer,
 ) -> Result<(), CommandError> {
     reply_expiry(ctx, args, out, |at, now| at.saturating_sub(now))
 }
 
-pub(super) const EXPIRETIME: Command = command! {
+pub(super) const EXPIRETIME: ReadCommand = command! {
     name: "expiretime",
     summary: "Returns when a key expires, as a Unix time in seconds.",
     arguments: "key",
@@ -276,18 +276,18 @@ pub(super) const EXPIRETIME: Command = command! {
     categories: KEYSPACE,
     needs_values: Never,
     keys: [one(1, RO | ACCESS)],
-    run: expiretime,
+    run: read!(expiretime),
 };
 
 pub(super) fn expiretime(
-    ctx: &mut Ctx<'_>,
+    ctx: &mut dyn Lookups,
     args: Args<'_>,
     out: &mut ReplyBuffer,
 ) -> Result<(), CommandError> {
     reply_expiry(ctx, args, out, |at, _| (at + 500) / 1000)
 }
 
-pub(super) const PEXPIRETIME: Command = command! {
+pub(super) const PEXPIRETIME: ReadCommand = command! {
     name: "pexpiretime",
     summary: "Returns when a key expires, as a Unix time in milliseconds.",
     arguments: "key",
@@ -298,11 +298,11 @@ pub(super) const PEXPIRETIME: Command = command! {
     categories: KEYSPACE,
     needs_values: Never,
     keys: [one(1, RO | ACCESS)],
-    run: pexpiretime,
+    run: read!(pexpiretime),
 };
 
 pub(super) fn pexpiretime(
-    ctx: &mut Ctx<'_>,
+    ctx: &mut dyn Lookups,
     args: Args<'_>,
     out: &mut ReplyBuffer,
 ) -> Result<(), CommandError> {

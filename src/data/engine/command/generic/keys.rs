@@ -4,8 +4,8 @@ use pontoon_keyspace::evict;
 use pontoon_resp::ReplyBuffer;
 
 use crate::command::settings::notify;
-use crate::command::table::{Command, command};
-use crate::command::{Args, CommandError, Ctx};
+use crate::command::table::{Command, ReadCommand, command, read};
+use crate::command::{Args, CommandError, Ctx, Lookups};
 
 pub(super) const DEL: Command = command! {
     name: "del",
@@ -58,7 +58,7 @@ pub(super) fn del(
     Ok(())
 }
 
-pub(super) const EXISTS: Command = command! {
+pub(super) const EXISTS: ReadCommand = command! {
     name: "exists",
     summary: "Counts how many of the given keys exist.",
     arguments: "key...",
@@ -71,11 +71,11 @@ pub(super) const EXISTS: Command = command! {
     needs_values: Never,
     tips: [MULTI_SHARD, AGG_SUM],
     keys: [range(1, -1, 1, RO)],
-    run: exists,
+    run: read!(exists),
 };
 
 pub(super) fn exists(
-    ctx: &mut Ctx<'_>,
+    ctx: &mut dyn Lookups,
     args: Args<'_>,
     out: &mut ReplyBuffer,
 ) -> Result<(), CommandError> {
@@ -119,7 +119,7 @@ pub(super) fn touch(
     Ok(())
 }
 
-pub(super) const TYPE: Command = command! {
+pub(super) const TYPE: ReadCommand = command! {
     name: "type",
     summary: "Returns the data type of a key's value.",
     arguments: "key",
@@ -130,11 +130,11 @@ pub(super) const TYPE: Command = command! {
     categories: KEYSPACE,
     needs_values: Never,
     keys: [one(1, RO)],
-    run: key_type,
+    run: read!(key_type),
 };
 
 pub(super) fn key_type(
-    ctx: &mut Ctx<'_>,
+    ctx: &mut dyn Lookups,
     args: Args<'_>,
     out: &mut ReplyBuffer,
 ) -> Result<(), CommandError> {

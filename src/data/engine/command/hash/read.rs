@@ -9,10 +9,10 @@ use pontoon_resp::ReplyBuffer;
 use super::LiveHash;
 use crate::command::random::{self, Count};
 use crate::command::scratch::ScratchVec;
-use crate::command::table::{Command, command};
-use crate::command::{Args, CommandError, Ctx, scan};
+use crate::command::table::{Command, ReadCommand, command, read};
+use crate::command::{Args, CommandError, Ctx, Lookups, scan};
 
-pub(super) const HGET: Command = command! {
+pub(super) const HGET: ReadCommand = command! {
     name: "hget",
     summary: "Reads one field of a hash.",
     arguments: "key field",
@@ -22,11 +22,11 @@ pub(super) const HGET: Command = command! {
     flags: READONLY | FAST,
     categories: HASH,
     keys: [one(1, RO | ACCESS)],
-    run: hget,
+    run: read!(hget),
 };
 
 pub(super) fn hget(
-    ctx: &mut Ctx<'_>,
+    ctx: &mut dyn Lookups,
     args: Args<'_>,
     out: &mut ReplyBuffer,
 ) -> Result<(), CommandError> {
@@ -35,7 +35,7 @@ pub(super) fn hget(
     Ok(())
 }
 
-pub(super) const HMGET: Command = command! {
+pub(super) const HMGET: ReadCommand = command! {
     name: "hmget",
     summary: "Reads several fields of a hash.",
     arguments: "key field...",
@@ -45,11 +45,11 @@ pub(super) const HMGET: Command = command! {
     flags: READONLY | FAST,
     categories: HASH,
     keys: [one(1, RO | ACCESS)],
-    run: hmget,
+    run: read!(hmget),
 };
 
 pub(super) fn hmget(
-    ctx: &mut Ctx<'_>,
+    ctx: &mut dyn Lookups,
     args: Args<'_>,
     out: &mut ReplyBuffer,
 ) -> Result<(), CommandError> {
@@ -61,7 +61,7 @@ pub(super) fn hmget(
     Ok(())
 }
 
-pub(super) const HEXISTS: Command = command! {
+pub(super) const HEXISTS: ReadCommand = command! {
     name: "hexists",
     summary: "Checks whether a hash has a field.",
     arguments: "key field",
@@ -71,11 +71,11 @@ pub(super) const HEXISTS: Command = command! {
     flags: READONLY | FAST,
     categories: HASH,
     keys: [one(1, RO)],
-    run: hexists,
+    run: read!(hexists),
 };
 
 pub(super) fn hexists(
-    ctx: &mut Ctx<'_>,
+    ctx: &mut dyn Lookups,
     args: Args<'_>,
     out: &mut ReplyBuffer,
 ) -> Result<(), CommandError> {
@@ -84,7 +84,7 @@ pub(super) fn hexists(
     Ok(())
 }
 
-pub(super) const HLEN: Command = command! {
+pub(super) const HLEN: ReadCommand = command! {
     name: "hlen",
     summary: "Counts the fields of a hash.",
     arguments: "key",
@@ -95,11 +95,11 @@ pub(super) const HLEN: Command = command! {
     categories: HASH,
     needs_values: Never,
     keys: [one(1, RO)],
-    run: hlen,
+    run: read!(hlen),
 };
 
 pub(super) fn hlen(
-    ctx: &mut Ctx<'_>,
+    ctx: &mut dyn Lookups,
     args: Args<'_>,
     out: &mut ReplyBuffer,
 ) -> Result<(), CommandError> {
@@ -111,7 +111,7 @@ pub(super) fn hlen(
     Ok(())
 }
 
-pub(super) const HSTRLEN: Command = command! {
+pub(super) const HSTRLEN: ReadCommand = command! {
     name: "hstrlen",
     summary: "Returns the length of a hash field's value.",
     arguments: "key field",
@@ -121,11 +121,11 @@ pub(super) const HSTRLEN: Command = command! {
     flags: READONLY | FAST,
     categories: HASH,
     keys: [one(1, RO)],
-    run: hstrlen,
+    run: read!(hstrlen),
 };
 
 pub(super) fn hstrlen(
-    ctx: &mut Ctx<'_>,
+    ctx: &mut dyn Lookups,
     args: Args<'_>,
     out: &mut ReplyBuffer,
 ) -> Result<(), CommandError> {
@@ -134,7 +134,7 @@ pub(super) fn hstrlen(
     Ok(())
 }
 
-pub(super) const HGETALL: Command = command! {
+pub(super) const HGETALL: ReadCommand = command! {
     name: "hgetall",
     summary: "Reads a whole hash.",
     arguments: "key",
@@ -145,18 +145,21 @@ pub(super) const HGETALL: Command = command! {
     categories: HASH,
     tips: [NONDETERMINISTIC_OUTPUT_ORDER],
     keys: [one(1, RO | ACCESS)],
-    run: hgetall,
+    run: read!(hgetall),
 };
 
 pub(super) fn hgetall(
-    ctx: &mut Ctx<'_>,
+    ctx: &mut dyn Lookups,
     args: Args<'_>,
     out: &mut ReplyBuffer,
 ) -> Result<(), CommandError> {
+    let limit = ctx.element_limit();
     let Some(hash) = ctx.live_hash(args[1])? else {
         out.map(0);
         return Ok(());
     };
+    limit.check(hash.len_bounded())?;
+
     out.map(hash.len());
     for (field, value) in hash.pairs() {
         out.bulk(field);
@@ -165,7 +168,7 @@ pub(super) fn hgetall(
     Ok(())
 }
 
-pub(super) const HKEYS: Command = command! {
+pub(super) const HKEYS: ReadCommand = command! {
     name: "hkeys",
     summary: "Lists the fields of a hash.",
     arguments: "key",
@@ -176,18 +179,18 @@ pub(super) const HKEYS: Command = command! {
     categories: HASH,
     tips: [NONDETERMINISTIC_OUTPUT_ORDER],
     keys: [one(1, RO | ACCESS)],
-    run: hkeys,
+    run: read!(hkeys),
 };
 
 pub(super) fn hkeys(
-    ctx: &mut Ctx<'_>,
+    ctx: &mut dyn Lookups,
     args: Args<'_>,
     out: &mut ReplyBuffer,
 ) -> Result<(), CommandError> {
     reply_column(ctx, args, out, |(field, _)| field)
 }
 
-pub(super) const HVALS: Command = command! {
+pub(super) const HVALS: ReadCommand = command! {
     name: "hvals",
     summary: "Lists the values of a hash.",
     arguments: "key",
@@ -198,11 +201,11 @@ pub(super) const HVALS: Command = command! {
     categories: HASH,
     tips: [NONDETERMINISTIC_OUTPUT_ORDER],
     keys: [one(1, RO | ACCESS)],
-    run: hvals,
+    run: read!(hvals),
 };
 
 pub(super) fn hvals(
-    ctx: &mut Ctx<'_>,
+    ctx: &mut dyn Lookups,
     args: Args<'_>,
     out: &mut ReplyBuffer,
 ) -> Result<(), CommandError> {
@@ -210,15 +213,18 @@ pub(super) fn hvals(
 }
 
 fn reply_column(
-    ctx: &mut Ctx<'_>,
+    ctx: &mut dyn Lookups,
     args: Args<'_>,
     out: &mut ReplyBuffer,
     select: impl for<'a> Fn((&'a [u8], &'a [u8])) -> &'a [u8],
 ) -> Result<(), CommandError> {
+    let limit = ctx.element_limit();
     let Some(hash) = ctx.live_hash(args[1])? else {
         out.array(0);
         return Ok(());
     };
+    limit.check(hash.len_bounded())?;
+
     out.array(hash.len());
     for pair in hash.pairs() {
         out.bulk(select(pair));

@@ -3,10 +3,10 @@
 use pontoon_resp::ReplyBuffer;
 
 use super::{index, resolve_range};
-use crate::command::table::{Command, command};
-use crate::command::{Args, CommandError, Ctx, Cursor, args};
+use crate::command::table::{Command, ReadCommand, command, read};
+use crate::command::{Args, CommandError, Ctx, Cursor, Lookups, args};
 
-pub(super) const LINDEX: Command = command! {
+pub(super) const LINDEX: ReadCommand = command! {
     name: "lindex",
     summary: "Reads the list element at an index.",
     arguments: "key index",
@@ -16,11 +16,11 @@ pub(super) const LINDEX: Command = command! {
     flags: READONLY,
     categories: LIST,
     keys: [one(1, RO | ACCESS)],
-    run: lindex,
+    run: read!(lindex),
 };
 
 pub(crate) fn lindex(
-    ctx: &mut Ctx<'_>,
+    ctx: &mut dyn Lookups,
     args: Args<'_>,
     out: &mut ReplyBuffer,
 ) -> Result<(), CommandError> {
@@ -33,7 +33,7 @@ pub(crate) fn lindex(
     Ok(())
 }
 
-pub(super) const LLEN: Command = command! {
+pub(super) const LLEN: ReadCommand = command! {
     name: "llen",
     summary: "Counts the elements of a list.",
     arguments: "key",
@@ -44,11 +44,11 @@ pub(super) const LLEN: Command = command! {
     categories: LIST,
     needs_values: Never,
     keys: [one(1, RO)],
-    run: llen,
+    run: read!(llen),
 };
 
 pub(super) fn llen(
-    ctx: &mut Ctx<'_>,
+    ctx: &mut dyn Lookups,
     args: Args<'_>,
     out: &mut ReplyBuffer,
 ) -> Result<(), CommandError> {
@@ -60,7 +60,7 @@ pub(super) fn llen(
     Ok(())
 }
 
-pub(super) const LRANGE: Command = command! {
+pub(super) const LRANGE: ReadCommand = command! {
     name: "lrange",
     summary: "Reads the list elements between two indexes.",
     arguments: "key start stop",
@@ -70,21 +70,24 @@ pub(super) const LRANGE: Command = command! {
     flags: READONLY,
     categories: LIST,
     keys: [one(1, RO | ACCESS)],
-    run: lrange,
+    run: read!(lrange),
 };
 
 pub(super) fn lrange(
-    ctx: &mut Ctx<'_>,
+    ctx: &mut dyn Lookups,
     args: Args<'_>,
     out: &mut ReplyBuffer,
 ) -> Result<(), CommandError> {
     let start = args::int(args[2])?;
     let stop = args::int(args[3])?;
+    let limit = ctx.element_limit();
     let Some(list) = ctx.list(args[1])? else {
         out.array(0);
         return Ok(());
     };
     let (first, count) = resolve_range(start, stop, list.len());
+    limit.check(count)?;
+
     out.array(count);
     for value in list.iter_from(first).take(count) {
         out.bulk(value);

@@ -6,8 +6,8 @@ use pontoon_resp::ReplyBuffer;
 
 use crate::command::scratch::ScratchVec;
 use crate::command::settings::notify;
-use crate::command::table::{Command, command};
-use crate::command::{Args, CommandError, Ctx, scan};
+use crate::command::table::{Command, ReadCommand, command, read};
+use crate::command::{Args, CommandError, Ctx, Lookups, scan};
 
 fn contains(ctx: &Ctx<'_>, key: &[u8], member: &[u8]) -> Result<bool, CommandError> {
     Ok(ctx.peek_set(key)?.is_some_and(|set| set.contains(member)))
@@ -152,7 +152,7 @@ pub(super) fn smove(
     Ok(())
 }
 
-pub(super) const SCARD: Command = command! {
+pub(super) const SCARD: ReadCommand = command! {
     name: "scard",
     summary: "Counts the members of a set.",
     arguments: "key",
@@ -163,11 +163,11 @@ pub(super) const SCARD: Command = command! {
     categories: SET,
     needs_values: Never,
     keys: [one(1, RO)],
-    run: scard,
+    run: read!(scard),
 };
 
 pub(super) fn scard(
-    ctx: &mut Ctx<'_>,
+    ctx: &mut dyn Lookups,
     args: Args<'_>,
     out: &mut ReplyBuffer,
 ) -> Result<(), CommandError> {
@@ -179,7 +179,7 @@ pub(super) fn scard(
     Ok(())
 }
 
-pub(super) const SISMEMBER: Command = command! {
+pub(super) const SISMEMBER: ReadCommand = command! {
     name: "sismember",
     summary: "Checks whether a set contains a member.",
     arguments: "key member",
@@ -189,11 +189,11 @@ pub(super) const SISMEMBER: Command = command! {
     flags: READONLY | FAST,
     categories: SET,
     keys: [one(1, RO)],
-    run: sismember,
+    run: read!(sismember),
 };
 
 pub(super) fn sismember(
-    ctx: &mut Ctx<'_>,
+    ctx: &mut dyn Lookups,
     args: Args<'_>,
     out: &mut ReplyBuffer,
 ) -> Result<(), CommandError> {
@@ -202,7 +202,7 @@ pub(super) fn sismember(
     Ok(())
 }
 
-pub(super) const SMISMEMBER: Command = command! {
+pub(super) const SMISMEMBER: ReadCommand = command! {
     name: "smismember",
     summary: "Checks which of several members a set contains.",
     arguments: "key member...",
@@ -212,11 +212,11 @@ pub(super) const SMISMEMBER: Command = command! {
     flags: READONLY | FAST,
     categories: SET,
     keys: [one(1, RO | ACCESS)],
-    run: smismember,
+    run: read!(smismember),
 };
 
 pub(super) fn smismember(
-    ctx: &mut Ctx<'_>,
+    ctx: &mut dyn Lookups,
     args: Args<'_>,
     out: &mut ReplyBuffer,
 ) -> Result<(), CommandError> {
@@ -228,7 +228,7 @@ pub(super) fn smismember(
     Ok(())
 }
 
-pub(super) const SMEMBERS: Command = command! {
+pub(super) const SMEMBERS: ReadCommand = command! {
     name: "smembers",
     summary: "Lists all members of a set.",
     arguments: "key",
@@ -239,18 +239,21 @@ pub(super) const SMEMBERS: Command = command! {
     categories: SET,
     tips: [NONDETERMINISTIC_OUTPUT_ORDER],
     keys: [one(1, RO | ACCESS)],
-    run: smembers,
+    run: read!(smembers),
 };
 
 pub(super) fn smembers(
-    ctx: &mut Ctx<'_>,
+    ctx: &mut dyn Lookups,
     args: Args<'_>,
     out: &mut ReplyBuffer,
 ) -> Result<(), CommandError> {
+    let limit = ctx.element_limit();
     let Some(set) = ctx.set(args[1])? else {
         out.set(0);
         return Ok(());
     };
+    limit.check(set.len())?;
+
     out.set(set.len());
     set.iter().for_each(|member| out.bulk(&member));
     Ok(())

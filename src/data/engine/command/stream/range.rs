@@ -3,10 +3,10 @@
 use pontoon_resp::ReplyBuffer;
 
 use super::{id, write_entries};
-use crate::command::table::{Command, command};
-use crate::command::{Args, CommandError, Ctx, Cursor};
+use crate::command::table::{ReadCommand, command, read};
+use crate::command::{Args, CommandError, Cursor, Lookups};
 
-pub(super) const XLEN: Command = command! {
+pub(super) const XLEN: ReadCommand = command! {
     name: "xlen",
     summary: "Counts the entries of a stream.",
     arguments: "key",
@@ -16,11 +16,11 @@ pub(super) const XLEN: Command = command! {
     flags: READONLY | FAST,
     categories: STREAM,
     keys: [one(1, RO)],
-    run: xlen,
+    run: read!(xlen),
 };
 
 pub(super) fn xlen(
-    ctx: &mut Ctx<'_>,
+    ctx: &mut dyn Lookups,
     args: Args<'_>,
     out: &mut ReplyBuffer,
 ) -> Result<(), CommandError> {
@@ -28,7 +28,7 @@ pub(super) fn xlen(
     Ok(())
 }
 
-pub(super) const XRANGE: Command = command! {
+pub(super) const XRANGE: ReadCommand = command! {
     name: "xrange",
     summary: "Reads the stream entries between two IDs.",
     arguments: "key start:string end:string [COUNT count]",
@@ -38,10 +38,10 @@ pub(super) const XRANGE: Command = command! {
     flags: READONLY,
     categories: STREAM,
     keys: [one(1, RO | ACCESS)],
-    run: |ctx, args, out| range(ctx, args, out, false),
+    run: read!(|ctx, args, out| range(ctx, args, out, false)),
 };
 
-pub(super) const XREVRANGE: Command = command! {
+pub(super) const XREVRANGE: ReadCommand = command! {
     name: "xrevrange",
     summary: "Reads the stream entries between two IDs, newest first.",
     arguments: "key end:string start:string [COUNT count]",
@@ -51,12 +51,12 @@ pub(super) const XREVRANGE: Command = command! {
     flags: READONLY,
     categories: STREAM,
     keys: [one(1, RO | ACCESS)],
-    run: |ctx, args, out| range(ctx, args, out, true),
+    run: read!(|ctx, args, out| range(ctx, args, out, true)),
 };
 
 /// Handles XRANGE or, if `reverse` is set, XREVRANGE, whose end ID precedes its start ID.
 pub(super) fn range(
-    ctx: &mut Ctx<'_>,
+    ctx: &mut dyn Lookups,
     args: Args<'_>,
     out: &mut ReplyBuffer,
     reverse: bool,
@@ -74,6 +74,7 @@ pub(super) fn range(
         count = usize::try_from(options.int()?).unwrap_or(0);
     }
 
+    let limit = ctx.element_limit();
     let Some(stream) = ctx.stream(args[1])? else {
         out.array(0);
         return Ok(());
@@ -82,6 +83,7 @@ pub(super) fn range(
         out.null_array();
         return Ok(());
     }
+    limit.check(count.min(stream.len()))?;
 
     let entries = stream.range(from, to);
     if reverse {

@@ -1,14 +1,15 @@
 //! Reading whole values: GET, MGET, and GETDEL and GETEX, which also change the key.
 
+use pontoon_keyspace::hints::GROUP_LEN;
 use pontoon_keyspace::mutation::Mutation;
 use pontoon_resp::ReplyBuffer;
 
 use super::super::settings::notify;
-use super::super::{Args, CommandError, Ctx, Cursor};
+use super::super::{Args, CommandError, Ctx, Cursor, Lookups};
 use super::expiry::ExpiryOption;
-use crate::command::table::{Command, command};
+use crate::command::table::{Command, ReadCommand, command, read};
 
-pub(super) const GET: Command = command! {
+pub(super) const GET: ReadCommand = command! {
     name: "get",
     summary: "Reads a string.",
     arguments: "key",
@@ -18,11 +19,11 @@ pub(super) const GET: Command = command! {
     flags: READONLY | FAST,
     categories: STRING,
     keys: [one(1, RO | ACCESS)],
-    run: get,
+    run: read!(get),
 };
 
 pub(super) fn get(
-    ctx: &mut Ctx<'_>,
+    ctx: &mut dyn Lookups,
     args: Args<'_>,
     out: &mut ReplyBuffer,
 ) -> Result<(), CommandError> {
@@ -32,7 +33,7 @@ pub(super) fn get(
 
 /// Replies with a key's string or a null. Returns whether the key exists.
 pub(crate) fn reply_value(
-    ctx: &mut Ctx<'_>,
+    ctx: &mut dyn Lookups,
     key: &[u8],
     out: &mut ReplyBuffer,
 ) -> Result<bool, CommandError> {
@@ -44,7 +45,7 @@ pub(crate) fn reply_value(
     Ok(true)
 }
 
-pub(super) const MGET: Command = command! {
+pub(super) const MGET: ReadCommand = command! {
     name: "mget",
     summary: "Reads several strings.",
     arguments: "key...",
@@ -56,20 +57,23 @@ pub(super) const MGET: Command = command! {
     routing: Split(ByKey),
     tips: [MULTI_SHARD],
     keys: [range(1, -1, 1, RO | ACCESS)],
-    run: mget,
+    run: read!(mget),
 };
 
 /// MGET key [key ...]. A key of another type yields a null.
 pub(super) fn mget(
-    ctx: &mut Ctx<'_>,
+    ctx: &mut dyn Lookups,
     args: Args<'_>,
     out: &mut ReplyBuffer,
 ) -> Result<(), CommandError> {
     out.array(args.len() - 1);
-    for key in &args[1..] {
-        match ctx.find(key).and_then(|stored| stored.string()) {
-            Some(value) => out.bulk(&value),
-            None => out.null(),
+    for keys in args[1..].chunks(GROUP_LEN) {
+        ctx.prefetch(keys);
+        for key in keys {
+            match ctx.find(key).and_then(|stored| stored.string()) {
+                Some(value) => out.bulk(&value),
+                None => out.null(),
+            }
         }
     }
     Ok(())

@@ -1,6 +1,5 @@
 //! INCR, DECR, INCRBY, DECRBY and INCRBYFLOAT. Each logs the final value and keeps the expiry.
 
-use pontoon_keyspace::types::Str;
 use pontoon_resp::ReplyBuffer;
 use pontoon_resp::number::{self, LongDouble};
 
@@ -103,7 +102,7 @@ fn add(
     out: &mut ReplyBuffer,
 ) -> Result<(), CommandError> {
     let (value, expire_at) = load_counter(ctx, key, |string| match string {
-        Some(string) => string.as_int().ok_or(CommandError::NOT_INTEGER),
+        Some(string) => number::parse_i64(string).ok_or(CommandError::NOT_INTEGER),
         None => Ok(0),
     })?;
     let value = value.checked_add(increment).ok_or(CommandError::OVERFLOW)?;
@@ -134,7 +133,7 @@ pub(super) fn incrbyfloat(
     let key = args[1];
     let parse = |text: &[u8]| LongDouble::parse(text).ok_or(CommandError::NOT_FLOAT);
     let (value, expire_at) = load_counter(ctx, key, |string| match string {
-        Some(string) => parse(&string.as_bytes()),
+        Some(string) => parse(string),
         None => Ok(LongDouble::ZERO),
     })?;
 
@@ -154,13 +153,11 @@ pub(super) fn incrbyfloat(
 fn load_counter<T>(
     ctx: &mut Ctx<'_>,
     key: &[u8],
-    read: impl FnOnce(Option<&Str>) -> Result<T, CommandError>,
+    read: impl FnOnce(Option<&[u8]>) -> Result<T, CommandError>,
 ) -> Result<(T, u64), CommandError> {
-    match ctx.entry_write(key) {
-        None => Ok((read(None)?, 0)),
-        Some(entry) => {
-            let string = entry.value().as_str().ok_or(CommandError::WRONG_TYPE)?;
-            Ok((read(Some(string))?, entry.expire_at()))
-        }
-    }
+    let Some(stored) = ctx.find_write(key) else {
+        return Ok((read(None)?, 0));
+    };
+    let string = stored.string().ok_or(CommandError::WRONG_TYPE)?;
+    Ok((read(Some(&string))?, stored.expire_at()))
 }

@@ -8,8 +8,8 @@ use pontoon_resp::ReplyBuffer;
 
 use super::super::args::int;
 use super::super::settings::notify;
-use super::super::{Args, CommandError, Ctx};
-use crate::command::table::{Command, command};
+use super::super::{Args, CommandError, Ctx, Lookups};
+use crate::command::table::{Command, ReadCommand, command, read};
 
 /// Resolves the inclusive indexes `start` and `end` within `len` bytes or bits. Negative indexes
 /// count from the end. Returns `None` if the range is empty.
@@ -30,7 +30,7 @@ pub(crate) fn bytes_of(key: Option<KeyRef<'_>>) -> Result<Option<View<'_>>, Comm
         .transpose()
 }
 
-pub(super) const GETRANGE: Command = command! {
+pub(super) const GETRANGE: ReadCommand = command! {
     name: "getrange",
     summary: "Reads part of a string.",
     arguments: "key start end",
@@ -40,10 +40,10 @@ pub(super) const GETRANGE: Command = command! {
     flags: READONLY,
     categories: STRING,
     keys: [one(1, RO | ACCESS)],
-    run: getrange,
+    run: read!(getrange),
 };
 
-pub(super) const SUBSTR: Command = command! {
+pub(super) const SUBSTR: ReadCommand = command! {
     name: "substr",
     summary: "Reads part of a string. Deprecated: use GETRANGE.",
     arguments: "key start end",
@@ -53,11 +53,11 @@ pub(super) const SUBSTR: Command = command! {
     flags: READONLY | DEPRECATED,
     categories: STRING,
     keys: [one(1, RO | ACCESS)],
-    run: getrange,
+    run: read!(getrange),
 };
 
 pub(crate) fn getrange(
-    ctx: &mut Ctx<'_>,
+    ctx: &mut dyn Lookups,
     args: Args<'_>,
     out: &mut ReplyBuffer,
 ) -> Result<(), CommandError> {
@@ -150,7 +150,7 @@ pub(super) fn append(
     Ok(())
 }
 
-pub(super) const STRLEN: Command = command! {
+pub(super) const STRLEN: ReadCommand = command! {
     name: "strlen",
     summary: "Returns a string's length in bytes.",
     arguments: "key",
@@ -161,11 +161,11 @@ pub(super) const STRLEN: Command = command! {
     categories: STRING,
     needs_values: Never,
     keys: [one(1, RO)],
-    run: strlen,
+    run: read!(strlen),
 };
 
 pub(super) fn strlen(
-    ctx: &mut Ctx<'_>,
+    ctx: &mut dyn Lookups,
     args: Args<'_>,
     out: &mut ReplyBuffer,
 ) -> Result<(), CommandError> {

@@ -3,6 +3,7 @@
 //! As in Redis, an expiry in the past is stored as given, and the key is deleted at its next
 //! lookup.
 
+use pontoon_keyspace::hints::{GROUP_LEN, Hints};
 use pontoon_resp::ReplyBuffer;
 
 use super::super::args::{int_between, is};
@@ -404,10 +405,15 @@ fn pairs<'a>(command: &str, args: Args<'a>) -> Result<Args<'a>, CommandError> {
 }
 
 fn set_all(ctx: &mut Ctx<'_>, pairs: Args<'_>) -> Result<(), CommandError> {
-    for pair in pairs.chunks_exact(2) {
-        ctx.find_write(pair[0]);
-        ctx.set_string(pair[0], pair[1], 0)?;
-        ctx.notify(notify::STRING, "set", pair[0]);
+    let mut hints = Hints::default();
+    for group in pairs.chunks(2 * GROUP_LEN) {
+        hints.prefetch(ctx.ks, ctx.db, group.iter().copied().step_by(2));
+        for pair in group.chunks_exact(2) {
+            hints.use_next(ctx.ks, pair[0]);
+            ctx.find_write(pair[0]);
+            ctx.set_string(pair[0], pair[1], 0)?;
+            ctx.notify(notify::STRING, "set", pair[0]);
+        }
     }
     Ok(())
 }

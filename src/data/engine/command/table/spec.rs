@@ -5,9 +5,9 @@ use pontoon_module::declaration::keys::FindKeys;
 
 use super::{
     Argument, Categories, CommandId, Control, Flags, Group, KeyRange, KeySpec, NeedsValues,
-    Properties, Routing, TABLE, arguments, derived, key, module_of,
+    Properties, ReadCommand, Routing, TABLE, arguments, derived, key, module_of,
 };
-use crate::command::Handler;
+use crate::command::{Handler, ReadHandler};
 
 /// The Redis version that Pontoon reports as its own. COMMAND DOCS also gives it for the commands
 /// that only Pontoon has.
@@ -37,6 +37,8 @@ pub struct Spec {
     pub(super) subcommand_count: u16,
     /// `None` if the server runs the command, or if it only groups subcommands.
     pub(crate) runner: Option<Runner>,
+    /// The function of a command that can run while the engine's lock is shared.
+    pub(crate) reader: Option<ReadHandler>,
     pub(super) declaration: &'static Declaration,
 }
 
@@ -79,8 +81,23 @@ impl Spec {
             needs_values: declaration.needs_values,
             subcommand_count: 0,
             runner,
+            reader: None,
             declaration,
         }
+    }
+
+    pub(super) fn of_read(command: &'static ReadCommand) -> Spec {
+        let (exclusive, reader) = command.run.unzip();
+        Spec {
+            reader,
+            ..Spec::new(&command.declaration, exclusive.map(Runner::Data))
+        }
+    }
+
+    /// Whether the command can run while the engine's lock is shared.
+    #[inline]
+    pub fn can_share_lock(&self) -> bool {
+        self.reader.is_some()
     }
 
     /// Returns the name without the parent command, such as `get` for `config|get`.

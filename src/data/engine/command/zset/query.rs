@@ -5,8 +5,8 @@ use pontoon_resp::ReplyBuffer;
 use super::range::{self, Range};
 use super::{Member, Shape, emit, replace};
 use crate::command::scratch;
-use crate::command::table::{Command, command};
-use crate::command::{Args, CommandError, Ctx, Cursor};
+use crate::command::table::{Command, ReadCommand, command, read};
+use crate::command::{Args, CommandError, Ctx, Cursor, Lookups};
 
 /// The kind of a range's bounds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -100,7 +100,8 @@ impl<'a> Query<'a> {
         })
     }
 
-    fn reply(&self, ctx: &mut Ctx<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
+    fn reply(&self, ctx: &mut dyn Lookups, out: &mut ReplyBuffer) -> Result<(), CommandError> {
+        let limit = ctx.element_limit();
         let Some(zset) = ctx.zset(self.key)? else {
             out.array(0);
             return Ok(());
@@ -109,12 +110,14 @@ impl<'a> Query<'a> {
         let span = range::limit(span, self.rev, self.offset, self.count);
         let shape = Shape::scores(self.with_scores, out);
         let len = span.len();
+        limit.check(len)?;
+
         emit(out, len, range::members(zset, span, self.rev), shape);
         Ok(())
     }
 }
 
-pub(super) const ZRANGE: Command = command! {
+pub(super) const ZRANGE: ReadCommand = command! {
     name: "zrange",
     summary: "Lists the members within a rank, score or lexicographic range.",
     arguments: "key start:string stop:string [BYSCORE | BYLEX] [REV] [LIMIT (offset count)] \
@@ -125,18 +128,18 @@ pub(super) const ZRANGE: Command = command! {
     flags: READONLY,
     categories: SORTED_SET,
     keys: [one(1, RO | ACCESS)],
-    run: zrange,
+    run: read!(zrange),
 };
 
 pub(super) fn zrange(
-    ctx: &mut Ctx<'_>,
+    ctx: &mut dyn Lookups,
     args: Args<'_>,
     out: &mut ReplyBuffer,
 ) -> Result<(), CommandError> {
     Query::parse(args, 1, None, None, false)?.reply(ctx, out)
 }
 
-pub(super) const ZRANGEBYLEX: Command = command! {
+pub(super) const ZRANGEBYLEX: ReadCommand = command! {
     name: "zrangebylex",
     summary: "Lists the members within a lexicographic range. Deprecated: use ZRANGE with BYLEX.",
     arguments: "key min max [LIMIT (offset count)]",
@@ -146,10 +149,10 @@ pub(super) const ZRANGEBYLEX: Command = command! {
     flags: READONLY | DEPRECATED,
     categories: SORTED_SET,
     keys: [one(1, RO | ACCESS)],
-    run: |ctx, args, out| legacy_range(ctx, args, out, By::Lex, false),
+    run: read!(|ctx, args, out| legacy_range(ctx, args, out, By::Lex, false)),
 };
 
-pub(super) const ZRANGEBYSCORE: Command = command! {
+pub(super) const ZRANGEBYSCORE: ReadCommand = command! {
     name: "zrangebyscore",
     summary: "Lists the members within a score range. Deprecated: use ZRANGE with BYSCORE.",
     arguments: "key min:double max:double [WITHSCORES] [LIMIT (offset count)]",
@@ -159,10 +162,10 @@ pub(super) const ZRANGEBYSCORE: Command = command! {
     flags: READONLY | DEPRECATED,
     categories: SORTED_SET,
     keys: [one(1, RO | ACCESS)],
-    run: |ctx, args, out| legacy_range(ctx, args, out, By::Score, false),
+    run: read!(|ctx, args, out| legacy_range(ctx, args, out, By::Score, false)),
 };
 
-pub(super) const ZREVRANGE: Command = command! {
+pub(super) const ZREVRANGE: ReadCommand = command! {
     name: "zrevrange",
     summary: "Lists members from the highest score down. Deprecated: use ZRANGE with REV.",
     arguments: "key start stop [WITHSCORES]",
@@ -172,10 +175,10 @@ pub(super) const ZREVRANGE: Command = command! {
     flags: READONLY | DEPRECATED,
     categories: SORTED_SET,
     keys: [one(1, RO | ACCESS)],
-    run: |ctx, args, out| legacy_range(ctx, args, out, By::Rank, true),
+    run: read!(|ctx, args, out| legacy_range(ctx, args, out, By::Rank, true)),
 };
 
-pub(super) const ZREVRANGEBYLEX: Command = command! {
+pub(super) const ZREVRANGEBYLEX: ReadCommand = command! {
     name: "zrevrangebylex",
     summary: "Lists a lexicographic range in reverse. Deprecated: use ZRANGE with REV and BYLEX.",
     arguments: "key max min [LIMIT (offset count)]",
@@ -185,10 +188,10 @@ pub(super) const ZREVRANGEBYLEX: Command = command! {
     flags: READONLY | DEPRECATED,
     categories: SORTED_SET,
     keys: [one(1, RO | ACCESS)],
-    run: |ctx, args, out| legacy_range(ctx, args, out, By::Lex, true),
+    run: read!(|ctx, args, out| legacy_range(ctx, args, out, By::Lex, true)),
 };
 
-pub(super) const ZREVRANGEBYSCORE: Command = command! {
+pub(super) const ZREVRANGEBYSCORE: ReadCommand = command! {
     name: "zrevrangebyscore",
     summary: "Lists a score range in reverse. Deprecated: use ZRANGE with REV and BYSCORE.",
     arguments: "key max:double min:double [WITHSCORES] [LIMIT (offset count)]",
@@ -198,13 +201,13 @@ pub(super) const ZREVRANGEBYSCORE: Command = command! {
     flags: READONLY | DEPRECATED,
     categories: SORTED_SET,
     keys: [one(1, RO | ACCESS)],
-    run: |ctx, args, out| legacy_range(ctx, args, out, By::Score, true),
+    run: read!(|ctx, args, out| legacy_range(ctx, args, out, By::Score, true)),
 };
 
 /// Handles the older range commands, such as ZREVRANGEBYSCORE, whose names determine `by` and
 /// `rev`.
 pub(crate) fn legacy_range(
-    ctx: &mut Ctx<'_>,
+    ctx: &mut dyn Lookups,
     args: Args<'_>,
     out: &mut ReplyBuffer,
     by: By,
@@ -246,7 +249,7 @@ pub(crate) fn zrangestore(
     Ok(())
 }
 
-pub(super) const ZCOUNT: Command = command! {
+pub(super) const ZCOUNT: ReadCommand = command! {
     name: "zcount",
     summary: "Counts the members within a score range.",
     arguments: "key min:double max:double",
@@ -256,18 +259,18 @@ pub(super) const ZCOUNT: Command = command! {
     flags: READONLY | FAST,
     categories: SORTED_SET,
     keys: [one(1, RO | ACCESS)],
-    run: zcount,
+    run: read!(zcount),
 };
 
 pub(crate) fn zcount(
-    ctx: &mut Ctx<'_>,
+    ctx: &mut dyn Lookups,
     args: Args<'_>,
     out: &mut ReplyBuffer,
 ) -> Result<(), CommandError> {
     count(ctx, args, out, By::Score)
 }
 
-pub(super) const ZLEXCOUNT: Command = command! {
+pub(super) const ZLEXCOUNT: ReadCommand = command! {
     name: "zlexcount",
     summary: "Counts the members within a lexicographic range, if all scores are equal.",
     arguments: "key min max",
@@ -277,11 +280,11 @@ pub(super) const ZLEXCOUNT: Command = command! {
     flags: READONLY | FAST,
     categories: SORTED_SET,
     keys: [one(1, RO | ACCESS)],
-    run: zlexcount,
+    run: read!(zlexcount),
 };
 
 pub(crate) fn zlexcount(
-    ctx: &mut Ctx<'_>,
+    ctx: &mut dyn Lookups,
     args: Args<'_>,
     out: &mut ReplyBuffer,
 ) -> Result<(), CommandError> {
@@ -289,7 +292,7 @@ pub(crate) fn zlexcount(
 }
 
 fn count(
-    ctx: &mut Ctx<'_>,
+    ctx: &mut dyn Lookups,
     args: Args<'_>,
     out: &mut ReplyBuffer,
     by: By,

@@ -6,10 +6,10 @@ use pontoon_resp::number;
 
 use crate::command::args::is;
 use crate::command::scratch::ScratchVec;
-use crate::command::table::{Command, command};
-use crate::command::{Args, CommandError, Ctx, scan};
+use crate::command::table::{Command, ReadCommand, command, read};
+use crate::command::{Args, CommandError, Ctx, Lookups, scan};
 
-pub(super) const ZCARD: Command = command! {
+pub(super) const ZCARD: ReadCommand = command! {
     name: "zcard",
     summary: "Counts the members of a sorted set.",
     arguments: "key",
@@ -20,11 +20,11 @@ pub(super) const ZCARD: Command = command! {
     categories: SORTED_SET,
     needs_values: Never,
     keys: [one(1, RO)],
-    run: zcard,
+    run: read!(zcard),
 };
 
 pub(super) fn zcard(
-    ctx: &mut Ctx<'_>,
+    ctx: &mut dyn Lookups,
     args: Args<'_>,
     out: &mut ReplyBuffer,
 ) -> Result<(), CommandError> {
@@ -36,7 +36,7 @@ pub(super) fn zcard(
     Ok(())
 }
 
-pub(super) const ZSCORE: Command = command! {
+pub(super) const ZSCORE: ReadCommand = command! {
     name: "zscore",
     summary: "Returns a member's score.",
     arguments: "key member",
@@ -46,11 +46,11 @@ pub(super) const ZSCORE: Command = command! {
     flags: READONLY | FAST,
     categories: SORTED_SET,
     keys: [one(1, RO | ACCESS)],
-    run: zscore,
+    run: read!(zscore),
 };
 
 pub(crate) fn zscore(
-    ctx: &mut Ctx<'_>,
+    ctx: &mut dyn Lookups,
     args: Args<'_>,
     out: &mut ReplyBuffer,
 ) -> Result<(), CommandError> {
@@ -59,7 +59,7 @@ pub(crate) fn zscore(
     Ok(())
 }
 
-pub(super) const ZMSCORE: Command = command! {
+pub(super) const ZMSCORE: ReadCommand = command! {
     name: "zmscore",
     summary: "Returns the scores of several members.",
     arguments: "key member...",
@@ -69,11 +69,11 @@ pub(super) const ZMSCORE: Command = command! {
     flags: READONLY | FAST,
     categories: SORTED_SET,
     keys: [one(1, RO | ACCESS)],
-    run: zmscore,
+    run: read!(zmscore),
 };
 
 pub(crate) fn zmscore(
-    ctx: &mut Ctx<'_>,
+    ctx: &mut dyn Lookups,
     args: Args<'_>,
     out: &mut ReplyBuffer,
 ) -> Result<(), CommandError> {
@@ -91,7 +91,7 @@ fn score(zset: Option<&ZSet>, member: &[u8], out: &mut ReplyBuffer) {
     }
 }
 
-pub(super) const ZRANK: Command = command! {
+pub(super) const ZRANK: ReadCommand = command! {
     name: "zrank",
     summary: "Returns a member's rank, counted from the lowest score.",
     arguments: "key member [WITHSCORE]",
@@ -101,10 +101,10 @@ pub(super) const ZRANK: Command = command! {
     flags: READONLY | FAST,
     categories: SORTED_SET,
     keys: [one(1, RO | ACCESS)],
-    run: |ctx, args, out| rank(ctx, args, out, false),
+    run: read!(|ctx, args, out| rank(ctx, args, out, false)),
 };
 
-pub(super) const ZREVRANK: Command = command! {
+pub(super) const ZREVRANK: ReadCommand = command! {
     name: "zrevrank",
     summary: "Returns a member's rank, counted from the highest score.",
     arguments: "key member [WITHSCORE]",
@@ -114,11 +114,11 @@ pub(super) const ZREVRANK: Command = command! {
     flags: READONLY | FAST,
     categories: SORTED_SET,
     keys: [one(1, RO | ACCESS)],
-    run: |ctx, args, out| rank(ctx, args, out, true),
+    run: read!(|ctx, args, out| rank(ctx, args, out, true)),
 };
 
 pub(super) fn rank(
-    ctx: &mut Ctx<'_>,
+    ctx: &mut dyn Lookups,
     args: Args<'_>,
     out: &mut ReplyBuffer,
     rev: bool,

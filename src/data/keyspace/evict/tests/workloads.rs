@@ -78,7 +78,8 @@ impl Cache {
 
         let key = &number.to_le_bytes();
         let found = self.word(number);
-        record_read(&mut self.keyspace, 1, key, found.is_some(), now);
+        let position = self.keyspace.position(1, self.keyspace.seed.hash(key), key);
+        record_read(&mut self.keyspace, (1, key), position, now);
         if let Some(word) = found {
             let id = (1, self.keyspace.seed.hash(key));
             let word = record_use(

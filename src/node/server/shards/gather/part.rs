@@ -121,7 +121,6 @@ fn run(
     let server = exec.server;
     let kills = matches!(kind, Kind::ClientKill | Kind::OneClient);
     let clients = kills.then(|| server.clients.list());
-    dispatch::publish_counts(server);
 
     let mut reply = ReplyBuffer::new(Proto::Resp3).budgeted();
     commands::handler_of(spec).ok_or(NOT_GATHERED)?(exec, args, &mut reply)?;

@@ -28,7 +28,7 @@ use crate::shards::speaks_cluster;
 #[derive(Clone, Copy)]
 pub(crate) struct Target {
     spec: &'static Spec,
-    slot: u16,
+    pub slot: u16,
 }
 
 /// A pending request whose bytes are in [`Router::forwarded`].
@@ -96,6 +96,11 @@ impl Router {
         slots
             .all(|other| other == slot)
             .then_some(Target { spec, slot })
+    }
+
+    #[inline]
+    pub(crate) fn may_forward(&self) -> bool {
+        self.may_forward
     }
 
     #[inline]
