@@ -22,6 +22,7 @@
 //! - `documents` measures JSON documents and search indexes.
 //! - `tiering` compares a tiered service with `kvrocks`, each under a `memory_limit`.
 //! - `recovery` compares backups, restores and snapshots with a plain copy.
+//! - `cores` measures the time under the engine's lock, and the gain from more client threads.
 //! - `against` compares two Pontoon builds.
 //! - `chart` draws the reports of `compare`.
 
@@ -43,6 +44,7 @@ mod cloud;
 mod cluster;
 mod commands;
 mod compare;
+mod cores;
 mod delay_proxy;
 mod documents;
 mod eviction;
@@ -105,6 +107,7 @@ Examples:
       --output json
   pontoon bench --valkey-server valkey-server      compare with both peers
   pontoon bench cloud                 compare with Valkey without persistence
+  pontoon bench cores                 measure how well a node uses many cores
   pontoon bench traces FILE           compare cache misses on an access trace
   pontoon bench scripts               compare the speed of Lua scripts
   pontoon bench zones                 measure write latency over delayed links
@@ -137,6 +140,7 @@ pub struct Args {
 #[derive(Debug, clap::Subcommand)]
 enum Benchmark {
     Cloud(cloud::Args),
+    Cores(cores::Args),
     Traces(traces::Args),
     Memory(memory::Args),
     PerKey(per_key::Args),
@@ -166,6 +170,7 @@ pub fn run(args: Args) -> anyhow::Result<ExitStatus> {
             match &args.benchmark {
                 None => compare::run(&args.compare).await,
                 Some(Benchmark::Cloud(args)) => cloud::run(args).await,
+                Some(Benchmark::Cores(args)) => cores::run(args).await,
                 Some(Benchmark::Traces(args)) => traces::run(args).await,
                 Some(Benchmark::Memory(args)) => memory::run(args).await,
                 Some(Benchmark::PerKey(args)) => per_key::run(args).await,

@@ -168,7 +168,25 @@ fn status_bytes(pid: u32, name: &str) -> anyhow::Result<u64> {
 
 /// The total CPU time that these processes have used.
 pub(crate) fn cpu_seconds(pids: &[u32]) -> f64 {
-    let ticks: u64 = pids.iter().filter_map(|pid| cpu_ticks(*pid)).sum();
+    cpu_seconds_in(pids.iter().map(|pid| format!("/proc/{pid}").into()))
+}
+
+/// The total CPU time of those threads of a process whose names start with `prefix`.
+pub(crate) fn thread_cpu_seconds(pid: u32, prefix: &str) -> f64 {
+    let threads = std::fs::read_dir(format!("/proc/{pid}/task"));
+    let dirs = threads
+        .into_iter()
+        .flatten()
+        .flatten()
+        .map(|entry| entry.path());
+    cpu_seconds_in(dirs.filter(|dir| {
+        std::fs::read_to_string(dir.join("comm")).is_ok_and(|name| name.starts_with(prefix))
+    }))
+}
+
+/// The total CPU time of the processes or threads that have these directories in `/proc`.
+fn cpu_seconds_in(dirs: impl Iterator<Item = PathBuf>) -> f64 {
+    let ticks: u64 = dirs.filter_map(|dir| cpu_ticks(&dir)).sum();
     ticks as f64 / rustix::param::clock_ticks_per_second() as f64
 }
 
@@ -188,8 +206,8 @@ fn stolen_ticks(stat: &str) -> f64 {
 }
 
 /// User plus system time in clock ticks: fields 14 and 15 of `/proc/PID/stat` (proc(5)).
-fn cpu_ticks(pid: u32) -> Option<u64> {
-    let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
+fn cpu_ticks(dir: &Path) -> Option<u64> {
+    let stat = std::fs::read_to_string(dir.join("stat")).ok()?;
     // The process name, in parentheses, may contain spaces and parentheses.
     let mut fields = stat.rsplit_once(')')?.1.split_whitespace().skip(11);
     let user: u64 = fields.next()?.parse().ok()?;
@@ -210,8 +228,8 @@ mod tests {
 
     #[test]
     fn the_time_of_a_process_is_read() {
-        assert!(cpu_ticks(std::process::id()).is_some());
-        assert_eq!(cpu_ticks(0), None);
+        assert!(cpu_ticks(Path::new("/proc/self")).is_some());
+        assert_eq!(cpu_ticks(Path::new("/proc/0")), None);
     }
 
     #[test]
@@ -242,6 +260,6 @@ mod tests {
         running.check().unwrap();
         let pid = running.pid();
         drop(running);
-        assert_eq!(cpu_ticks(pid), None);
+        assert_eq!(cpu_ticks(Path::new(&format!("/proc/{pid}"))), None);
     }
 }

@@ -124,9 +124,9 @@ impl Args {
     }
 }
 
-fn parse_pause(text: &str) -> Result<u32, String> {
-    let seconds = pontoon_common::input::seconds(text)?;
-    u32::try_from(seconds).map_err(|_| format!("use at most {} seconds", u32::MAX))
+fn parse_pause(text: &str) -> anyhow::Result<u32> {
+    let seconds = pontoon_common::input::seconds(text).map_err(anyhow::Error::msg)?;
+    u32::try_from(seconds).map_err(|_| anyhow::anyhow!("use at most {} seconds", u32::MAX))
 }
 
 pub(super) fn run(args: &Args) -> anyhow::Result<ExitStatus> {

@@ -184,3 +184,13 @@ def test_recovery_is_timed_beside_a_copy(bench):
         "restore",
         "new node",
     ]
+
+
+def test_reads_share_the_lock_and_run_from_memory_on_two_threads(bench):
+    load = ["--mix", "get,set", "--pipeline", 16, "--keys", 1000, "--warm-up", 0, "--threads", 2]
+    report = bench("cores", *BRIEFLY, *load)
+
+    reads, writes = report["holds"]
+    assert reads["shared_us"] > 0 == writes["shared_us"]
+    assert 0 < writes["exclusive_us"] <= 1.01e6 / writes["ceiling"]
+    assert [(row["threads"], row["rate"] > 0) for row in report["threads"]] == [(2, True)] * 2
