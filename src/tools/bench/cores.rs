@@ -44,7 +44,7 @@ const THREADS_MAX: usize = 64;
 Examples:
   pontoon bench cores
   pontoon bench cores --only holds --mix get,incr,mset --duration 5
-  pontoon bench cores --only threads --threads 8,32 --connections 256 --output json")]
+  pontoon bench cores --only threads --threads 8,32 --output json")]
 pub(crate) struct Args {
     /// Measure only one of the two tables
     #[arg(long, value_enum)]
