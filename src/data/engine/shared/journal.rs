@@ -89,7 +89,12 @@ impl Journal {
         let settings = &state.settings.eviction;
         let is_estimating = evict::is_estimating(keyspace);
         for access in self.accesses.drain(..) {
-            let Access { db, now_ms, .. } = access;
+            // Another thread's journal may have had later accesses. An LFU counter would take a step
+            // back in time for weeks of idleness, and drop to 0.
+            state.now_ms = state.now_ms.max(access.now_ms);
+            let now_ms = state.now_ms;
+
+            let db = access.db;
             let id = (db, access.hash);
             if let Some(position) = access.position.filter(|_| access.is_use) {
                 let word = keyspace.key_at(db, position).access();
@@ -130,5 +135,48 @@ impl Journals {
                 journal.lock().apply(state);
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use pontoon_keyspace::evict::Policy;
+    use pontoon_keyspace::mutation::Mutation;
+    use pontoon_keyspace::{Effects, Mutate};
+
+    use super::*;
+    use crate::command::acl::Users;
+    use crate::state::placeholder;
+
+    #[test]
+    fn a_key_keeps_its_frequency_if_journals_are_applied_out_of_time_order() {
+        const MINUTE_MS: u64 = 60_000;
+        let state = &mut placeholder(Users::default());
+        state.settings.eviction.policy = Policy::AllKeysLfu;
+        state.ks = pontoon_keyspace::new_keyspace(1, state.ks.seed);
+        let set = Mutation::StrSet {
+            db: 0,
+            key: b"hot",
+            value: b"1",
+            expire_at: 0,
+        };
+        state.ks.mutate(&set, &mut Effects::default()).unwrap();
+        let (hash, position) = state.ks.seek(0, b"hot");
+        state.ks.set_access(0, position.unwrap(), 100);
+
+        for now_ms in [MINUTE_MS, MINUTE_MS - 1] {
+            let mut journal = Journal::default();
+            journal.accesses.push(Access {
+                db: 0,
+                hash,
+                position,
+                now_ms,
+                is_use: true,
+            });
+            journal.apply(state);
+        }
+
+        let word = state.ks.key_at(0, position.unwrap()).access();
+        assert!(evict::lfu_counter(word, MINUTE_MS, &state.settings.eviction) >= 99);
     }
 }
