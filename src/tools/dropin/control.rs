@@ -13,7 +13,7 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::mpsc;
 use tokio::task::{JoinHandle, spawn_blocking};
 
-use pontoon_engine::saves;
+use pontoon_engine::saves::{self, Revision};
 use pontoon_raft::group::Group;
 use pontoon_server::commands::config::shown;
 use pontoon_server::dropin::{self, Action, Process, Request};
@@ -80,8 +80,8 @@ pub(crate) struct Control {
     running: Option<RunningSave>,
     waiting: VecDeque<Request>,
     last_save: Instant,
-    /// The digest of the data at the start of the last save.
-    saved_digest: Option<u128>,
+    /// The revision of the data at the start of the last save.
+    saved_revision: Option<Revision>,
     /// The parameters that CONFIG REWRITE has written.
     rewritten: BTreeSet<String>,
 }
@@ -101,7 +101,7 @@ impl Control {
             running: None,
             waiting: VecDeque::new(),
             last_save: Instant::now(),
-            saved_digest: None,
+            saved_revision: None,
             rewritten: BTreeSet::new(),
         }
     }
@@ -174,8 +174,8 @@ impl Control {
             return;
         };
 
-        // A standby does not count the changes that it applies.
-        let has_changed = self.saved_digest != Some(core.committed_digest().1);
+        // A standby does not count the changes that it applies, and FLUSHALL resets the count.
+        let has_changed = self.saved_revision != Some(Revision::of(&core));
         let changes = core.unsaved().max(u64::from(has_changed || has_failed));
         let points = shown(server, &core, "save");
         drop(core);
@@ -204,7 +204,7 @@ impl Control {
         };
         let in_background = requests.iter().all(is_background);
         let core = self.saver.server.engine.try_lock();
-        self.saved_digest = core.map(|core| core.committed_digest().1);
+        self.saved_revision = core.map(|core| Revision::of(&core));
 
         // The thread may lower its priority, so it must not be one of the runtime's.
         let saver = self.saver.clone();

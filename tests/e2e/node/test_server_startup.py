@@ -218,6 +218,18 @@ def test_without_persistence_only_save_writes_a_file(serve):
     assert server.start().wait_ready().client().get("key") == b"saved"
 
 
+def test_without_persistence_a_save_point_follows_flushall(serve):
+    server = serve(*VOLATILE)
+    client = server.client()
+    client.config_set("save", "1 1")
+    client.set("key", "flushed-value")
+    file = server.dir / "dump.rdb"
+    wait_for("a save", lambda: file.exists() and b"flushed-value" in file.read_bytes())
+
+    client.flushall()
+    wait_for("another save", lambda: b"flushed-value" not in file.read_bytes())
+
+
 def test_a_second_server_cannot_use_the_port_or_the_directory(serve, spawn):
     first = serve()
     assert "another server uses" in spawn().refusal()
