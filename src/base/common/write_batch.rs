@@ -44,6 +44,8 @@ pub struct WriteBatch {
     shared: Vec<Shared>,
     /// See [`discarding`].
     is_discarding: bool,
+    /// The weight of the shared values that were discarded.
+    discarded_weight: usize,
 }
 
 /// Returns a batch that stays empty, for a node without a store.
@@ -57,6 +59,12 @@ pub fn discarding() -> WriteBatch {
 /// Whether `batch` was created by [`discarding`].
 pub fn is_discarding(batch: &WriteBatch) -> bool {
     batch.is_discarding
+}
+
+/// Returns the weight of the shared values that were put into `batch`, even if it discards them.
+#[inline]
+pub fn shared_weight(batch: &WriteBatch) -> usize {
+    batch.shared_len() + batch.discarded_weight
 }
 
 /// A row's value that refers to a part of a shared buffer.
@@ -121,6 +129,7 @@ impl WriteBatch {
     ) {
         check_key(key);
         if self.is_discarding {
+            self.discarded_weight += weight;
             return;
         }
 

@@ -1,7 +1,8 @@
 //! Runs an engine without a log or a store, for a server that keeps nothing on disk.
 //!
-//! Such an engine builds no log entries and no rows, and maintains no digest. A batch still lists
-//! its mutations, because they count toward its memory limit and are the source for Redis replicas.
+//! Such an engine builds no rows and maintains no digest, and its log entries have only a header. A
+//! batch still lists its mutations, because they count toward its memory limit and are the source
+//! for Redis replicas.
 //!
 //! Invariant: a batch commits under the same hold of the lock in which it is proposed, so no batch
 //! is ever in flight.

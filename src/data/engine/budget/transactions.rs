@@ -10,6 +10,7 @@
 use tikv_jemalloc_ctl::thread::{self, ThreadLocal};
 
 use pontoon_common::memory::{self, OVERHEAD_MIB, STEP};
+use pontoon_common::write_batch;
 use pontoon_keyspace::undo::retained;
 
 use crate::EngineState;
@@ -106,8 +107,8 @@ impl Meter {
         });
 
         // A copy of a large string allocates nothing, but its rows show its size.
-        let rows = &state.pending.effects.rows;
-        Meter(allocated.wrapping_add((rows.weight() - rows.len()) as u64))
+        let shared = write_batch::shared_weight(&state.pending.effects.rows);
+        Meter(allocated.wrapping_add(shared as u64))
     }
 
     /// Charges the request for the command `spec`, which started at `savepoint`. Returns false if
