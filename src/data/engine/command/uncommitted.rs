@@ -6,10 +6,10 @@
 
 use std::collections::VecDeque;
 
-use hashbrown::{HashMap, HashSet};
+use hashbrown::{HashMap, HashTable};
 
-/// Pairs of database and key hash.
-type Keys = HashSet<(u32, u64)>;
+/// The results of [`key_id`], which need no further hashing.
+type Keys = HashTable<u64>;
 
 /// Maximum capacity of a committed batch's key set that is kept for reuse. A larger set is freed.
 const SPARE_CAPACITY_MAX: usize = 16 * 1024;
@@ -30,8 +30,15 @@ pub struct UncommittedKeys {
     committed: u64,
 }
 
+/// Combines a database and the hash of a key in it.
+#[inline]
+fn key_id(db: u32, hash: u64) -> u64 {
+    hash ^ u64::from(db).wrapping_mul(0x9e37_79b9_7f4a_7c15)
+}
+
 impl UncommittedKeys {
     /// Records that `batch` changes a key.
+    #[inline]
     pub fn wrote(&mut self, db: u32, hash: u64, batch: u64) {
         self.last = batch;
         if self.batches.back().is_none_or(|(last, _)| *last != batch) {
@@ -39,7 +46,9 @@ impl UncommittedKeys {
             self.batches.push_back((batch, keys));
         }
         if let Some((_, keys)) = self.batches.back_mut() {
-            keys.insert((db, hash));
+            let id = key_id(db, hash);
+            keys.entry(id, |other| *other == id, |other| *other)
+                .or_insert(id);
         }
     }
 
@@ -67,12 +76,15 @@ impl UncommittedKeys {
 
     /// Returns the number of the batch that must commit before a read of this key is answered, or 0
     /// if the key has no uncommitted change.
+    #[inline]
     pub fn key(&self, db: u32, hash: u64) -> u64 {
         if self.last <= self.committed || pontoon_common::fault_injection::is("open-gate") {
             return 0;
         }
+
+        let id = key_id(db, hash);
         let mut latest_first = self.batches.iter().rev();
-        let changed = latest_first.find(|(_, keys)| keys.contains(&(db, hash)));
+        let changed = latest_first.find(|(_, keys)| keys.find(id, |other| *other == id).is_some());
         let key = changed.map_or(0, |(batch, _)| *batch);
         let batch = key.max(self.database(db));
         if batch > self.committed { batch } else { 0 }

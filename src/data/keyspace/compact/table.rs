@@ -152,7 +152,7 @@ impl CompactTable {
     #[inline(always)]
     pub(crate) fn find_recent(&self, key: &[u8]) -> Option<(u64, Handle)> {
         let (hash, handle) = self.recent?;
-        (name(&self.slabs, handle) == key).then_some((hash, handle))
+        is_same_name(name(&self.slabs, handle), key).then_some((hash, handle))
     }
 
     #[inline]
@@ -175,7 +175,9 @@ impl CompactTable {
     #[inline]
     pub(crate) fn holds(&self, handle: Handle, key: &[u8]) -> bool {
         let slab = self.slabs.get(handle.slab());
-        slab.is_some_and(|slab| handle.index() < slab.len() && slab.name(handle.index()) == key)
+        slab.is_some_and(|slab| {
+            handle.index() < slab.len() && is_same_name(slab.name(handle.index()), key)
+        })
     }
 
     /// Prefetches the keys with these hashes, and reports the likely slot of each.
@@ -407,4 +409,42 @@ impl CompactTable {
 #[inline]
 fn name(slabs: &[Slab], handle: Handle) -> &[u8] {
     slabs[handle.slab()].name(handle.index())
+}
+
+/// Returns `a == b`. A write compares its key four times, and for a typical length this is faster
+/// than the call of `memcmp`.
+#[inline(always)]
+fn is_same_name(a: &[u8], b: &[u8]) -> bool {
+    #[inline(always)]
+    fn have_same_ends<const N: usize>(a: &[u8], b: &[u8]) -> bool {
+        a.first_chunk::<N>() == b.first_chunk() && a.last_chunk::<N>() == b.last_chunk()
+    }
+
+    match a.len() {
+        len if len != b.len() => false,
+        4..=8 => have_same_ends::<4>(a, b),
+        9..=16 => have_same_ends::<8>(a, b),
+        17..=32 => have_same_ends::<16>(a, b),
+        _ => a == b,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn names_that_differ_in_any_byte_or_in_length_are_different() {
+        for len in 0..40 {
+            let name = vec![b'a'; len];
+            assert!(is_same_name(&name, &name.clone()));
+            assert!(!is_same_name(&name, &vec![b'a'; len + 1]));
+
+            for at in 0..len {
+                let mut other = name.clone();
+                other[at] = b'b';
+                assert!(!is_same_name(&name, &other), "byte {at} of {len}");
+            }
+        }
+    }
 }
