@@ -46,12 +46,15 @@ impl EngineState {
         })
     }
 
-    /// Whether [`Self::make_room`] may find keys to evict.
+    /// Whether a read must call [`Self::make_room`] first. Reads add no data, so they leave an
+    /// eviction that is already running to the sweeper and the writers.
     #[inline]
-    pub(crate) fn may_need_room(&self) -> bool {
-        if !self.may_evict() || self.settings.eviction.policy == Policy::NoEviction {
+    pub(crate) fn must_start_eviction(&self) -> bool {
+        let evicts = self.may_evict() && self.settings.eviction.policy != Policy::NoEviction;
+        if !evicts || self.overage.is_evicting {
             return false;
         }
+
         let max = pressure::data_limit(self.settings.maxmemory);
         self.charged(max) > max
     }

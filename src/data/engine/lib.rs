@@ -105,6 +105,7 @@ pub struct Engine {
     state: RwLock<EngineState>,
     /// The effects of the reads that have shared the lock since it was last held exclusively.
     journals: shared::Journals,
+    admission: shared::Admission,
     /// Wakes the task that proposes batches to Raft, when a batch is ready, or is being delayed for
     /// more writes and needs a timeout.
     pub propose: Notify,
@@ -193,6 +194,7 @@ impl Engine {
             clock: state.clock.clone(),
             state: RwLock::new(state),
             journals: shared::Journals::default(),
+            admission: shared::Admission::default(),
             propose: Notify::new(),
             local_proposers: Default::default(),
             proposable: AtomicBool::new(false),
@@ -233,10 +235,12 @@ impl Engine {
     /// Locks the engine, or returns `None` if a slow script holds the lock or takes it during the
     /// wait. For threads that have other connections to serve.
     pub fn try_lock(&self) -> Option<Guard<'_>> {
+        let mut overdue = None;
         while !self.long.active() {
             if let Some(state) = acquire::exclusive(&self.state) {
                 return Some(Guard::new(self, state));
             }
+            overdue.get_or_insert_with(|| self.admission.add_overdue_writer());
         }
         None
     }
@@ -244,12 +248,14 @@ impl Engine {
     /// Locks the engine, blocking the thread only briefly. Raft's tasks may share the thread, and
     /// its heartbeats must continue during a slow command.
     pub async fn locked(&self) -> Guard<'_> {
+        let mut overdue = None;
         loop {
             if self.long.active() {
                 self.long.wait_for_end().await;
             } else if let Some(state) = acquire::exclusive(&self.state) {
                 return Guard::new(self, state);
             } else {
+                overdue.get_or_insert_with(|| self.admission.add_overdue_writer());
                 // Releasing the lock does not wake tasks, so poll.
                 tokio::time::sleep(LOCK_POLL_INTERVAL).await;
             }
@@ -515,6 +521,7 @@ impl Drop for Guard<'_> {
         state.note_first_write();
         state.release_ready(|| self.engine.lease_valid());
 
+        self.engine.admission.review(state);
         self.engine.publish_commits(state);
         self.engine.publish_role(state);
         let wakes_proposer = self.engine.publish_batch(state);

@@ -7,9 +7,11 @@
 //! - A read that is not declined writes the reply that it would write exclusively, and that reply
 //!   depends only on committed data. The caller must still check the lease afterwards.
 //! - A declined read leaves no reply and no record.
-//! - A hold is short, because large reads are declined. A writer that waits for the lock blocks new
-//!   readers, so it is never starved.
+//! - A hold is short, because large reads are declined and a pipeline stops after one slice.
+//! - A writer is never starved. It blocks new readers while it waits, and `admission` turns them
+//!   away if that wait times out.
 
+mod admission;
 mod journal;
 mod lookups;
 
@@ -18,16 +20,16 @@ use std::time::Instant;
 use parking_lot::{MutexGuard, RwLockReadGuard};
 
 use pontoon_keyspace::hints::Hint;
-use pontoon_keyspace::locks::Locks;
 use pontoon_resp::{ReplyBuffer, write_within};
 
+pub(crate) use self::admission::Admission;
 use self::journal::Journal;
 pub(crate) use self::journal::Journals;
 use self::lookups::SharedLookups;
 use crate::command::Args;
 use crate::command::table::{NeedsValues, Spec};
 use crate::lock_times::{self, Cause};
-use crate::{Engine, EngineState, acquire, region, tiering};
+use crate::{Engine, EngineState, acquire, tiering};
 
 /// A read is declined if it has more arguments, or visits more elements, than this.
 const ELEMENTS_MAX: usize = 1024;
@@ -43,6 +45,7 @@ pub struct SharedGuard<'a> {
     state: RwLockReadGuard<'a, EngineState>,
     now_ms: u64,
     pub locked_at: Instant,
+    deadline: Option<Instant>,
 }
 
 /// A request to run with [`SharedGuard::read`].
@@ -60,7 +63,7 @@ pub struct Read<'a> {
 /// Shares the lock, unless the node is in a state in which all reads need it exclusively.
 pub fn try_lock(engine: &Engine) -> Option<SharedGuard<'_>> {
     let state = loop {
-        if !engine.leading() || engine.long.active() {
+        if !engine.leading() || engine.long.active() || !engine.admission.is_open() {
             return None;
         }
         if let Some(state) = acquire::shared(&engine.state) {
@@ -74,28 +77,18 @@ pub fn try_lock(engine: &Engine) -> Option<SharedGuard<'_>> {
     let is_paused = engine.pause.active()
         || engine.settling.active()
         || state.settings.pause_all && now_ms < state.settings.paused_until;
-    if is_paused || !serves_plain_reads(&state) {
+    if is_paused || !engine.admission.check(&state) {
         return None;
     }
 
     Some(SharedGuard {
         engine,
         journal: engine.journals.lock_own(),
+        deadline: state.slices.usual_deadline(locked_at),
         state,
         now_ms,
         locked_at,
     })
-}
-
-/// Whether this node is a primary whose reads depend on nothing but their own keys.
-#[inline]
-fn serves_plain_reads(state: &EngineState) -> bool {
-    state.is_primary()
-        && !region::follows(state)
-        && state.gate.system() == 0
-        && Locks::of(&state.ks).is_empty()
-        && !state.may_need_room()
-        && !tiering::cools_before_requests(state)
 }
 
 /// Prefetches the keys with these hashes, unless a writer has the lock or waits for it.
@@ -132,6 +125,12 @@ impl SharedGuard<'_> {
             self.journal.count_values_since(mark);
         }
         is_served
+    }
+
+    /// Whether the hold has lasted so long that no further read should start.
+    #[inline]
+    pub fn is_spent(&self, now: Instant) -> bool {
+        self.deadline.is_some_and(|deadline| now >= deadline)
     }
 
     /// Returns `None` if the reads so far have seen current data, because the lease is still valid.

@@ -36,6 +36,12 @@ impl Slices {
         self.deadline = None;
     }
 
+    /// Returns the end of a slice of the usual length, unless slices have no time limit.
+    #[inline]
+    pub(crate) fn usual_deadline(&self, start: Instant) -> Option<Instant> {
+        self.length.map(|length| start + length)
+    }
+
     /// Counts the holds of reads that have shared the lock.
     pub(crate) fn count_shared(&mut self, holds: u64) {
         self.holds += holds;

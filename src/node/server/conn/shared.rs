@@ -172,6 +172,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
                 return (consumed, Left::Some);
             }
             consumed += requests.len();
+            if reader.is_spent() {
+                break;
+            }
         }
         (consumed, Left::Nothing)
     }

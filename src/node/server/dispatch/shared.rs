@@ -161,11 +161,12 @@ impl<'a> Reader<'a> {
             hint: request.hint,
         };
         let reply_at = out.len();
-        if !self.is_allowed(session, request) || !self.core.read(read, out) {
+        let is_served = self.is_allowed(session, request) && self.core.read(read, out);
+        let started = std::mem::replace(&mut self.now, Instant::now());
+        if !is_served {
             return false;
         }
 
-        let started = std::mem::replace(&mut self.now, Instant::now());
         let elapsed = self.now.saturating_duration_since(started);
         session.last_command = spec.full_name;
         tally::count(self.server, spec, elapsed, false);
@@ -196,6 +197,12 @@ impl<'a> Reader<'a> {
             (rule, Some(slot)) => rule.allows(&self.core, [slot].into_iter()),
             (rule, None) => rule.allows(&self.core, slots::of_keys(spec, args)),
         }
+    }
+
+    /// Whether the lock must be released before the next read.
+    #[inline]
+    pub(crate) fn is_spent(&self) -> bool {
+        self.core.is_spent(self.now)
     }
 
     /// Releases the lock, and returns the current time.

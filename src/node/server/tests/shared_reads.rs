@@ -224,6 +224,37 @@ fn a_writer_is_not_starved_and_its_writes_are_read_whole_and_in_order() {
     });
 }
 
+#[test]
+fn readers_are_turned_away_while_a_slow_one_keeps_a_writer_waiting() {
+    let mut shell = shell_with_data();
+    let server = shell.server.clone();
+    let slow_session = Shell::of(&server).session;
+    let slow_reader = Reader::begin(&server, &slow_session).unwrap();
+
+    std::thread::scope(|scope| {
+        scope.spawn(|| drop(server.engine.try_lock().unwrap()));
+        let reader = scope.spawn(|| while read_shared(&mut shell, "get number").is_some() {});
+        reader.join().unwrap();
+        slow_reader.end();
+    });
+    assert_eq!(read_shared(&mut shell, "exists number").unwrap(), "1");
+}
+
+#[test]
+fn reads_share_the_lock_during_a_long_eviction() {
+    let mut shell = Shell::new();
+    let pairs: String = (0..20_000).map(|n| format!(" {n} value")).collect();
+    shell.run(&format!("mset{pairs}"));
+    let limit = shell.server.engine.lock().memory() - 500_000;
+    shell.run(&format!(
+        "config set maxmemory-policy allkeys-lru maxmemory {limit}"
+    ));
+
+    shell.run("get absent");
+    assert_eq!(read_shared(&mut shell, "exists absent").unwrap(), "0");
+    assert!(shell.server.engine.lock().memory() > limit);
+}
+
 fn shared_holds(node: &TestNode) -> u64 {
     let core = node.engine.lock();
     let mut holds = lock_times::by_cause(&core).into_iter();
