@@ -123,7 +123,7 @@ const CASES: [Case; 61] = [
     of_shards("chunk-acknowledged-early", LOST_KEYS),
     of_shards("freeze-ignores-pending-batch", &["linearizable", "order"]),
     of_shards("move-skips-clock-wait", &["restore"]),
-    of_shards("hidden-keys-expire", &["moves", "scan", "exit"]),
+    of_shards("hidden-keys-expire", &["hidden keys"]),
     of_shards("router-reorders", &["order"]),
     of_shards("router-repeats-writes", &["linearizable", "order"]),
     of_shards("router-ignores-map-version", &["scan"]),

@@ -1,8 +1,8 @@
 //! The simulation of a service with three shards, whose slots move back and forth under faults.
 //!
-//! It checks that no slot has two owners, that histories are linearizable, that pipelines keep
-//! their order, that scans are complete, that moves finish, and that a restore to any time is
-//! whole.
+//! It checks that no slot has two owners, that hidden keys are counted exactly, that histories are
+//! linearizable, that pipelines keep their order, that scans are complete, that moves finish, and
+//! that a restore to any time is whole.
 //!
 //! Odd seeds start as a service without shards. Every fourth seed has asynchronous writes and no
 //! failover, so that it must lose nothing either. In half of the seeds, moves wait for archives.
@@ -28,7 +28,8 @@ use tokio::runtime::Runtime;
 use tokio::task::{JoinHandle, LocalSet};
 
 use pontoon_engine::ext::EngineStateExt;
-use pontoon_keyspace::shard::{Ownership, Phase, SlotMap};
+use pontoon_keyspace::Keys;
+use pontoon_keyspace::shard::{self, Hidden, Ownership, Phase, SlotMap};
 use pontoon_resp::slot;
 
 pub(crate) use self::membership::Membership;
@@ -113,6 +114,7 @@ pub(crate) fn run(plan: &Plan, dir: &Path) -> anyhow::Result<Outcome> {
         let mut bursts = Vec::new();
         for _ in 0..plan.steps / STEPS_PER_ROUND {
             world.round();
+            world.check_hidden_keys();
             world.change_goal(&[1, 2, 3]);
             world.start_burst(&mut bursts);
             faults.tick(&mut world);
@@ -282,6 +284,30 @@ impl World {
                 return self
                     .shared
                     .violate(format!("one owner: shards {serving:?} serve slot {slot}"));
+            }
+        }
+    }
+
+    /// DBSIZE subtracts the count of hidden keys, which only a move may therefore change.
+    fn check_hidden_keys(&self) {
+        for node in &self.nodes {
+            let Some(handles) = node.handles() else {
+                continue;
+            };
+            let core = handles.server.engine.lock();
+            let counted = Hidden::of(&core.ks.system).count(0);
+            if !core.is_serving() || counted == 0 {
+                continue;
+            }
+
+            let keys = core.ks.keys(0);
+            let found = keys.filter(|key| shard::is_hidden(&core.ks, key.name()));
+            let found = found.count() as u64;
+            if found != counted {
+                let id = node.id;
+                self.shared.violate(format!(
+                    "hidden keys: node {id} has {found}, but counts {counted}"
+                ));
             }
         }
     }

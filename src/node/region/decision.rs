@@ -8,7 +8,8 @@ use pontoon_proto::{RegionHello, RegionRole};
 
 use crate::wire::{self, DIVERGED, Error};
 
-pub(crate) const RESYNC: &str = "resync the standby to take a new copy";
+/// The advice in each report of a link that only a new copy can repair.
+pub const RESYNC: &str = "resync the standby to take a new copy";
 
 /// A standby's next step.
 #[derive(Debug, PartialEq, Eq)]

@@ -42,6 +42,7 @@ use pontoon_proto::RegionHello;
 use pontoon_raft::group::Group;
 
 use self::connector::Connector;
+pub use self::decision::RESYNC;
 pub use self::shards::Service;
 use self::shards::Shards;
 use self::wire::Connection;

@@ -17,6 +17,7 @@ use pontoon_engine::ext::EngineStateExt;
 use pontoon_engine::region::{self, Role};
 use pontoon_keyspace::region::{Following, Pairing, Stage};
 use pontoon_raft::region_source;
+use pontoon_region::RESYNC;
 
 use super::Side;
 use super::clients::Shared;
@@ -233,7 +234,7 @@ impl Invariants {
         let is_overrun = |side| self.overrun.contains(&shared.cluster_id(side));
         let is_excused =
             problem.contains("no longer has the log") && Side::BOTH.into_iter().any(is_overrun);
-        let needs_operator = problem.contains("`pontoon ") && !is_excused;
+        let needs_operator = problem.contains(RESYNC) && !is_excused;
         let needs_copy = matches!(
             status.role,
             Role::Standby(Stage::Superseded | Stage::Outdated)
