@@ -89,18 +89,15 @@ pub(crate) struct Nemesis<'a> {
 pub(crate) fn run(
     bin: &Path,
     other: Option<&Path>,
+    mut setup: Setup,
     plan: Plan,
     rng: &mut StdRng,
     keep: bool,
 ) -> anyhow::Result<()> {
     let dir = tempfile::tempdir()?;
     let net = Net::create(bin, other, dir.path())?;
-    let mut setup = Setup {
-        plan: Some(plan.name()),
-        program: Some(net.programs[0].wrapper.clone()),
-        settings: vec![SEGMENT_SETTING.into()],
-        ..Setup::default()
-    };
+    setup.program = Some(net.programs[0].wrapper.clone());
+    setup.settings.insert(0, SEGMENT_SETTING.into());
 
     let mut staleness_limit = multi_key::STALENESS_LIMIT;
     if plan.linearizable {

@@ -51,6 +51,9 @@ struct Args {
     /// Keeps the cluster's directory after a failure
     #[arg(long, global = true)]
     keep: bool,
+    /// A setting for every node, such as io_threads=8; may be repeated
+    #[arg(long = "set", value_name = "KEY=VALUE", global = true)]
+    settings: Vec<String>,
 }
 
 #[derive(Subcommand)]
@@ -126,14 +129,6 @@ const FAULTS: [Fault; 11] = [
 /// The faults that a short run injects into a cluster with a witness.
 const WITH_WITNESS: [Fault; 3] = [Fault::CutLeader, Fault::Fill, Fault::CutAll];
 
-/// The setup for three data nodes, or for two and a witness if `business`.
-fn setup(business: bool) -> Setup {
-    Setup {
-        plan: business.then_some("business"),
-        ..Setup::default()
-    }
-}
-
 fn run(args: Args) -> anyhow::Result<()> {
     let action = args.action;
     // Re-execute in new namespaces, so that no mount or process outlives this one.
@@ -162,6 +157,12 @@ fn run(args: Args) -> anyhow::Result<()> {
     println!("seed {seed}");
     let mut rng = StdRng::seed_from_u64(seed);
 
+    // Three data nodes, or two and a witness if `business`.
+    let setup = |business: bool| Setup {
+        plan: business.then_some("business"),
+        settings: args.settings.clone(),
+        ..Setup::default()
+    };
     match action {
         Action::Short => {
             run_rounds(&bin, &setup(false), &FAULTS, 0, &mut rng, args.keep)?;
@@ -171,8 +172,8 @@ fn run(args: Args) -> anyhow::Result<()> {
         Action::Long { minutes } => {
             run_rounds(&bin, &setup(false), &FAULTS, minutes, &mut rng, args.keep)
         }
-        Action::Kills { count } => run_kills(&bin, count, &mut rng),
-        Action::Pauses { count } => run_pauses(&bin, count, &mut rng),
+        Action::Kills { count } => run_kills(&bin, &setup(false), count, &mut rng),
+        Action::Pauses { count } => run_pauses(&bin, &setup(false), count, &mut rng),
         Action::Cuts { count, business } => run_power_cuts(&bin, &setup(business), count, &mut rng),
         Action::Storm {
             minutes,
@@ -204,10 +205,12 @@ fn run(args: Args) -> anyhow::Result<()> {
                 linearizable,
                 minutes,
             };
-            (0..count)
-                .try_for_each(|_| combined::run(&bin, other.as_deref(), plan, &mut rng, args.keep))
+            let other = other.as_deref();
+            (0..count).try_for_each(|_| {
+                combined::run(&bin, other, setup(business), plan, &mut rng, args.keep)
+            })
         }
-        Action::Planted { bugs } => planted::run(&built, &bugs, &mut rng),
+        Action::Planted { bugs } => planted::run(&built, &setup(false), &bugs, &mut rng),
     }
 }
 

@@ -83,7 +83,12 @@ const CASES: [Case; 6] = [
 /// # Errors
 /// Fails if an injected bug is not detected, or if the control run without the bug finds a
 /// violation.
-pub(crate) fn run(bin: &Path, only: &[String], rng: &mut StdRng) -> anyhow::Result<()> {
+pub(crate) fn run(
+    bin: &Path,
+    setup: &Setup,
+    only: &[String],
+    rng: &mut StdRng,
+) -> anyhow::Result<()> {
     ensure!(
         cfg!(feature = "planted-bugs"),
         "built without the feature planted-bugs: there is nothing to catch"
@@ -115,7 +120,7 @@ pub(crate) fn run(bin: &Path, only: &[String], rng: &mut StdRng) -> anyhow::Resu
         }
 
         println!("{}: planted", case.bug);
-        let rounds = match run_rounds(bin, case, Some(case.bug), disks, case.rounds, rng) {
+        let rounds = match run_rounds(bin, setup, case, Some(case.bug), disks, case.rounds, rng) {
             Ok((true, rounds)) => rounds,
             Ok((false, rounds)) => {
                 failed.push(format!("{} was not caught", case.bug));
@@ -128,7 +133,7 @@ pub(crate) fn run(bin: &Path, only: &[String], rng: &mut StdRng) -> anyhow::Resu
         };
 
         println!("{}: not planted", case.bug);
-        let (found, _) = run_rounds(bin, case, None, disks, rounds, rng)?;
+        let (found, _) = run_rounds(bin, setup, case, None, disks, rounds, rng)?;
         if found {
             failed.push(format!("something was found without {}", case.bug));
         }
@@ -142,6 +147,7 @@ pub(crate) fn run(bin: &Path, only: &[String], rng: &mut StdRng) -> anyhow::Resu
 /// found, and the number of rounds that ran.
 fn run_rounds(
     bin: &Path,
+    setup: &Setup,
     case: &Case,
     bug: Option<&'static str>,
     disks: bool,
@@ -152,7 +158,7 @@ fn run_rounds(
         bug,
         failpoint: case.failpoint,
         has_write_caches: true,
-        ..Setup::default()
+        ..setup.clone()
     };
     let mut testbed = Testbed::open(bin, &setup, disks)?;
     if let Some(disks) = &testbed.disks {

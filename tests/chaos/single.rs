@@ -96,8 +96,13 @@ pub(crate) fn run_rounds(
 }
 
 /// Kills the leader `count` times, in rounds of ten on fresh keys.
-pub(crate) fn run_kills(bin: &Path, count: usize, rng: &mut StdRng) -> anyhow::Result<()> {
-    let mut testbed = Testbed::open(bin, &Setup::default(), false)?;
+pub(crate) fn run_kills(
+    bin: &Path,
+    setup: &Setup,
+    count: usize,
+    rng: &mut StdRng,
+) -> anyhow::Result<()> {
+    let mut testbed = Testbed::open(bin, setup, false)?;
     let mut gaps = Vec::new();
     let mut failovers = 0;
     let mut lost = 0;
@@ -156,8 +161,13 @@ pub(crate) fn run_kills(bin: &Path, count: usize, rng: &mut StdRng) -> anyhow::R
 }
 
 /// Pauses the leader `count` times, mostly for longer than its lease, in rounds of ten.
-pub(crate) fn run_pauses(bin: &Path, count: usize, rng: &mut StdRng) -> anyhow::Result<()> {
-    let mut testbed = Testbed::open(bin, &Setup::default(), false)?;
+pub(crate) fn run_pauses(
+    bin: &Path,
+    setup: &Setup,
+    count: usize,
+    rng: &mut StdRng,
+) -> anyhow::Result<()> {
+    let mut testbed = Testbed::open(bin, setup, false)?;
     let mut done = 0;
     let mut failovers = 0;
     let mut violations = 0;
