@@ -32,23 +32,6 @@ pub fn wait_at_most(engine: &Engine, timeout: Duration) -> bool {
     core.outcome(era, batch) == Outcome::Committed
 }
 
-/// A value that changes whenever the data does. Neither part would do alone: a standby executes
-/// nothing, and a server without persistence maintains no digest.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub struct Revision {
-    digest: u128,
-    executed: u64,
-}
-
-impl Revision {
-    pub fn of(core: &EngineState) -> Revision {
-        Revision {
-            digest: core.committed_digest().1,
-            executed: core.executed(),
-        }
-    }
-}
-
 /// Resets the number of changes since the last save.
 pub fn reset_changes(core: &mut EngineState) {
     core.record_save();

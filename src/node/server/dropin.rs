@@ -70,6 +70,8 @@ pub struct Saves {
     pub last_success_s: u64,
     pub has_failed: bool,
     pub last_duration_s: Option<u64>,
+    /// See [`save_after_flush`].
+    pub is_overdue: bool,
 }
 
 /// Makes `server` a drop-in server. Call it before a client connects.
@@ -80,6 +82,14 @@ pub fn install(server: &Server, process: Arc<Process>, maxclients: usize) {
 
 pub(crate) fn process_of(server: &Server) -> Option<&Process> {
     server.live.process.get().map(|process| &**process)
+}
+
+/// Schedules a save after FLUSHALL, if the next start would otherwise load the flushed keys.
+#[cold]
+pub(crate) fn save_after_flush(server: &Server) {
+    if let Some(process) = process_of(server).filter(|process| process.is_volatile) {
+        process.saves.lock().is_overdue = true;
+    }
 }
 
 /// The address that CLIENT LIST shows for the clients of the Unix socket.

@@ -13,10 +13,10 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::mpsc;
 use tokio::task::{JoinHandle, spawn_blocking};
 
-use pontoon_engine::saves::{self, Revision};
+use pontoon_engine::saves;
 use pontoon_raft::group::Group;
 use pontoon_server::commands::config::shown;
-use pontoon_server::dropin::{self, Action, Process, Request};
+use pontoon_server::dropin::{self, Action, Process, Request, Saves};
 
 use crate::config::{Config, rewrite};
 use crate::save::{self, Saver};
@@ -80,8 +80,8 @@ pub(crate) struct Control {
     running: Option<RunningSave>,
     waiting: VecDeque<Request>,
     last_save: Instant,
-    /// The revision of the data at the start of the last save.
-    saved_revision: Option<Revision>,
+    /// The digest of the data at the start of the last save.
+    saved_digest: Option<u128>,
     /// The parameters that CONFIG REWRITE has written.
     rewritten: BTreeSet<String>,
 }
@@ -101,7 +101,7 @@ impl Control {
             running: None,
             waiting: VecDeque::new(),
             last_save: Instant::now(),
-            saved_revision: None,
+            saved_digest: None,
             rewritten: BTreeSet::new(),
         }
     }
@@ -166,7 +166,11 @@ impl Control {
 
     fn check_save_points(&mut self) {
         let server = &self.saver.server;
-        let has_failed = self.process.saves.lock().has_failed;
+        let Saves {
+            has_failed,
+            is_overdue,
+            ..
+        } = *self.process.saves.lock();
         if self.running.is_some() || has_failed && self.last_save.elapsed() < SAVE_RETRY_DELAY {
             return;
         }
@@ -174,14 +178,15 @@ impl Control {
             return;
         };
 
-        // A standby does not count the changes that it applies, and FLUSHALL resets the count.
-        let has_changed = self.saved_revision != Some(Revision::of(&core));
+        // A standby does not count the changes that it applies.
+        let has_changed = self.saved_digest != Some(core.committed_digest().1);
         let changes = core.unsaved().max(u64::from(has_changed || has_failed));
         let points = shown(server, &core, "save");
         drop(core);
 
         let seconds = self.last_save.elapsed().as_secs();
-        if save::is_due(&points, seconds, changes) && !self.is_empty_member() {
+        let is_due = is_overdue || save::is_due(&points, seconds, changes);
+        if is_due && !self.is_empty_member() {
             self.process.saves.lock().unfinished += 1;
             let in_background = true;
             self.waiting
@@ -203,8 +208,9 @@ impl Control {
                 }
         };
         let in_background = requests.iter().all(is_background);
+        self.process.saves.lock().is_overdue = false;
         let core = self.saver.server.engine.try_lock();
-        self.saved_revision = core.map(|core| Revision::of(&core));
+        self.saved_digest = core.map(|core| core.committed_digest().1);
 
         // The thread may lower its priority, so it must not be one of the runtime's.
         let saver = self.saver.clone();

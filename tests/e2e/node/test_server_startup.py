@@ -218,13 +218,13 @@ def test_without_persistence_only_save_writes_a_file(serve):
     assert server.start().wait_ready().client().get("key") == b"saved"
 
 
-def test_without_persistence_a_save_point_follows_flushall(serve):
+def test_flushall_rewrites_the_file_of_a_server_that_was_given_save_points(serve):
     server = serve(*VOLATILE)
     client = server.client()
-    client.config_set("save", "1 1")
-    client.set("key", "flushed-value")
+    client.config_set("save", "3600 1")
+    assert client.set("key", "flushed-value") and client.save()
     file = server.dir / "dump.rdb"
-    wait_for("a save", lambda: file.exists() and b"flushed-value" in file.read_bytes())
+    assert b"flushed-value" in file.read_bytes()
 
     client.flushall()
     wait_for("another save", lambda: b"flushed-value" not in file.read_bytes())

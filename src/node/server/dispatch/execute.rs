@@ -266,6 +266,7 @@ impl<'a> Call<'a> {
             && shown.get("save").is_some_and(|save| !save.is_empty())
         {
             core.record_save();
+            dropin::save_after_flush(self.server);
         }
     }
 
