@@ -4,7 +4,8 @@
 //! much data for its disk. The compaction therefore starts while its output still fits, and writes
 //! are slowed down if they would take the space that it has yet to use.
 //!
-//! A node whose disk nobody has sized for its plan can also limit its write rate; see [`limit_rate`].
+//! A tiered node also limits its write rate, as does a node whose disk nobody has sized for its
+//! plan; see [`limit_rate`].
 //!
 //! Invariant: writes are never stopped here, so a disk that is really too small still fills up and
 //! reports that.
@@ -89,7 +90,7 @@ impl Usage {
 }
 
 /// Limits the store's write rate in proportion to the free space. A burst of writes could otherwise
-/// fill a small disk with overwritten rows, although the data fits.
+/// fill a small disk with log entries and overwritten rows, although the data fits.
 pub fn limit_rate(store: &Store) {
     store.shared.forecast.lock().limited_since = Some(Instant::now());
 }

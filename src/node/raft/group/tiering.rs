@@ -8,7 +8,7 @@ use tokio::task::JoinHandle;
 
 use pontoon_common::background;
 use pontoon_engine::tiering;
-use pontoon_store::headroom::Outlook;
+use pontoon_store::headroom::{self, Outlook};
 
 use super::Group;
 use super::sweep::ticks;
@@ -35,6 +35,8 @@ impl Group {
 
     /// Frees disk space before it runs out; see [`pontoon_store::headroom`].
     async fn keep_headroom(&self) {
+        headroom::limit_rate(&self.store);
+
         let mut previous = Outlook::default();
         let mut compacted_at = Instant::now();
         let mut compacted_index = self.store.durable_index();
