@@ -73,8 +73,9 @@ impl Usage {
     }
 
     /// Whether a compaction should start now, to leave room for the writes that arrive meanwhile.
+    /// The output can exceed its forecast, but not what is stored.
     fn is_tight(self) -> bool {
-        self.room <= self.stored.max(self.output / 2 * 3 + MARGIN_BYTES)
+        self.room <= self.stored.max(self.output / 2 * 3) + MARGIN_BYTES
     }
 
     fn has_garbage(self) -> bool {
@@ -222,6 +223,16 @@ mod tests {
         assert!(usage(120, 180).must_slow_down(0));
         assert!(!usage(80, 180).must_slow_down(40 * GIB));
         assert!(!usage(50, 105).must_slow_down(0), "nothing can be freed");
+    }
+
+    #[test]
+    fn a_compaction_that_frees_nothing_leaves_room_for_writes() {
+        let usage = Usage {
+            room: GIB + MARGIN_BYTES,
+            stored: GIB,
+            output: GIB / 4,
+        };
+        assert!(usage.is_tight());
     }
 
     #[test]
