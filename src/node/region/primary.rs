@@ -171,15 +171,7 @@ impl<'a> Primary<'a> {
 
     /// Records that changes are flowing, and that the two services have the same history.
     pub(crate) async fn report_up(self) -> Result<(), Error> {
-        self.with(|core| {
-            let link = region::link_mut(core);
-            link.problem.clear();
-            link.is_diverged = false;
-            if !std::mem::replace(&mut link.is_up, true) {
-                tracing::info!(peer = link.peer, "region link is up");
-            }
-        })
-        .await
+        self.with(record_up).await
     }
 
     /// Records why no changes are flowing, and logs each new reason once. The details after a colon
@@ -196,6 +188,16 @@ impl<'a> Primary<'a> {
             }
         });
         let _ = recorded.await;
+    }
+}
+
+/// Does the work of [`Primary::report_up`] for a caller that holds the engine's lock.
+pub(crate) fn record_up(core: &mut EngineState) {
+    let link = region::link_mut(core);
+    link.problem.clear();
+    link.is_diverged = false;
+    if !std::mem::replace(&mut link.is_up, true) {
+        tracing::info!(peer = link.peer, "region link is up");
     }
 }
 

@@ -19,7 +19,7 @@ use pontoon_raft::region_source;
 use pontoon_wal::Log;
 
 use crate::history::{self, Verdict};
-use crate::primary::Primary;
+use crate::primary::{Primary, record_up};
 use crate::wire::{Body, Connection, Error, Reader, Writer};
 use crate::{Region, decision, driver, gap, shards};
 
@@ -297,16 +297,19 @@ async fn read_progress(
             return Err(Error::unexpected());
         };
 
+        is_verified = is_verified || proof.is_given_by(&progress);
         if !is_verified {
-            if !proof.is_given_by(&progress) {
-                continue;
-            }
-            is_verified = true;
-            primary.report_up().await?;
+            continue;
         }
 
         let has_handed_over = primary.with(|core| {
+            // An earlier connection can report its end after this one has started, as when a shard
+            // was still following the former source. Each report of progress corrects that.
+            if region::role(core) == Role::Source {
+                record_up(core);
+            }
             record_progress(primary, core, &progress);
+
             // The standby must have every shard, and only shard 0 decides for them.
             let listed = region.shards.listed();
             let is_wanted = progress.handover != 0 && region.shards.own() == 0;

@@ -269,3 +269,15 @@ def test_a_standby_takes_the_shards_of_a_restored_source(launch, stack, backup):
     append(west.client(), "x", 2)
     wait_equal(west, east)
     assert (appended(east, "x"), len(shards_of(west))) == ([0, 2], 2)
+
+
+@pytest.mark.long
+def test_the_link_is_reported_as_up_after_every_planned_promotion(launch, stack):
+    """A shard can see the end of its old connection after its new standby has connected."""
+    source, standby, _ = start_pair(launch, stack, 3)
+    for _ in range(40):
+        dev("promote", standby)
+        source, standby = standby, source
+
+        wait_equal(source, standby)
+        wait_for("the source's link", lambda service=source: region(service)["link_up"])
