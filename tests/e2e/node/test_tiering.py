@@ -148,7 +148,11 @@ def test_a_promoted_standby_is_warm(new_tiered):
     cluster = new_tiered("business")
     client = cluster.client()
     count = keys_for(80)
-    fill(client, count)
+    fill(client, 2000)
+
+    # Idle times are coarse, and the popular values leave memory for certain only as the idlest.
+    wait_for("the first values to be idle", lambda: client.object("idletime", name(1999)) >= 2)
+    fill(client, count, first=2000)
     popular = [name(number) for number in range(0, 2000, 4)]
 
     standby = local_client(cluster, cluster.standby())

@@ -129,7 +129,11 @@ class Group:
         def is_complete():
             client = self.members[self.primary()].client(socket_timeout=5)
             client.incr("group:probe")
-            return client.wait(2, 1000) == 2 and client.info("pontoon")["voters"] == 3
+            has_replicated = client.wait(2, 1000) == 2
+
+            # During a replacement, the lost member still votes, and the new one is a learner.
+            info = client.info("pontoon")
+            return has_replicated and info["voters"] == info["members"] == 3
 
         wait_for("three voters", is_complete)
 

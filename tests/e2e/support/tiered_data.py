@@ -19,12 +19,12 @@ def keys_for(mib):
     return (mib << 20) // VALUE_BYTES
 
 
-def batches(count):
-    return (range(n, min(count, n + BATCH_KEYS)) for n in range(0, count, BATCH_KEYS))
+def batches(count, first=0):
+    return (range(n, min(count, n + BATCH_KEYS)) for n in range(first, count, BATCH_KEYS))
 
 
-def fill(client, count, version=0):
-    for numbers in batches(count):
+def fill(client, count, version=0, first=0):
+    for numbers in batches(count, first):
         pipeline = client.pipeline(transaction=False)
         for number in numbers:
             pipeline.set(name(number), content(number, version))
