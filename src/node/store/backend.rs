@@ -109,6 +109,10 @@ pub trait Directory: Send + Sync {
     fn lacked_room(&self) -> bool {
         false
     }
+    /// Whether a compaction would be cancelled at once. This measures the disk.
+    fn is_at_reserve(&self) -> bool {
+        false
+    }
     /// Fails if a background compaction has failed for a reason other than disk space.
     fn health(&self) -> Result<(), Error>;
     /// Cancels background work.

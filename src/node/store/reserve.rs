@@ -49,6 +49,12 @@ impl CompactionGuard {
         self.cancelled.load(Relaxed)
     }
 
+    /// Whether the disk has no space for an automatic compaction now.
+    pub(crate) fn is_at_reserve(&self) -> bool {
+        let reserve = self.target.get().map(|(_, reserve)| reserve);
+        reserve.is_some_and(|reserve| (reserve.free)() < reserve.automatic + CHECK_BYTES as u64)
+    }
+
     /// Runs the manual compaction `compact`, with [`Reserve::requested`] as the space to leave
     /// free.
     pub(crate) fn run_requested(&self, compact: impl FnOnce()) {

@@ -624,6 +624,10 @@ impl Directory for Db {
             || self.context.guard.has_cancelled()
     }
 
+    fn is_at_reserve(&self) -> bool {
+        self.context.guard.is_at_reserve()
+    }
+
     /// Fails if a background compaction has failed. RocksDB then accepts no more writes, and only
     /// this check reveals the failure. A compaction that ran out of disk space is ignored, because
     /// it changed nothing.

@@ -482,7 +482,8 @@ impl Shared {
     /// Reopens the store if its compactions stopped for lack of disk space and may now succeed.
     fn resume_compactions(&self) -> Result<(), Error> {
         let db = self.db()?;
-        if !db.lacked_room() || self.is_disk_nearly_full() {
+        // The reported room can predate the cancellation, and the store cannot open on a full disk.
+        if !db.lacked_room() || self.is_disk_nearly_full() || db.is_at_reserve() {
             return Ok(());
         }
 

@@ -133,12 +133,23 @@ fn sst_bytes(dir: &Path) -> u64 {
 
 #[test]
 fn a_running_compaction_leaves_the_reserve_and_resumes_when_there_is_room() {
+    cancel_and_resume(false);
+}
+
+#[test]
+fn an_outdated_report_of_room_does_not_reopen_the_store() {
+    cancel_and_resume(true);
+}
+
+fn cancel_and_resume(is_report_outdated: bool) {
     const RESERVED: u64 = 4 << 20;
     let temp = tempfile::tempdir().unwrap();
     let room = Arc::new(AtomicU64::new(u64::MAX));
     let mut options = options(&temp.path().join("store"));
     let reported = room.clone();
-    options.disk_room = Arc::new(move || reported.load(Ordering::Relaxed));
+    if !is_report_outdated {
+        options.disk_room = Arc::new(move || reported.load(Ordering::Relaxed));
+    }
 
     // The disk fills up when the compaction has written some megabytes.
     let checks = AtomicU64::new(0);
@@ -157,6 +168,7 @@ fn a_running_compaction_leaves_the_reserve_and_resumes_when_there_is_room() {
     options.base = Arc::new(RocksWithReserve(reserve));
     let (store, _) = Store::open(options, Box::new(|error| panic!("{error}"))).unwrap();
     let db = || store.shared.db().unwrap();
+    let first = Arc::downgrade(&db());
 
     let count = limits::STORE_RUNS_MAX - 4;
     (1..=count).for_each(|index| write(&store, index, random_rows(index)));
@@ -174,6 +186,7 @@ fn a_running_compaction_leaves_the_reserve_and_resumes_when_there_is_room() {
     assert_eq!(Db::verify(&checkpoint).unwrap(), at(count + 1));
     let runs = db().runs();
     assert!(runs > count / 2, "{runs} runs");
+    assert!(first.strong_count() > 0, "the store was reopened");
 
     room.store(u64::MAX, Ordering::Relaxed);
     write(&store, count + 2, WriteBatch::new());
