@@ -25,6 +25,11 @@ pub fn printable(text: &str) -> Cow<'_, str> {
     shown.into()
 }
 
+/// Like [`printable`], and also escapes line endings, so that the text cannot add a line to a list.
+pub fn one_line(text: &str) -> String {
+    printable(&text.replace('\r', r"\r").replace('\n', r"\n")).into_owned()
+}
+
 fn is_control(character: char) -> bool {
     let changes_direction = matches!(character, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}');
     changes_direction || character.is_control() && !matches!(character, '\n' | '\t')
@@ -39,6 +44,11 @@ mod tests {
         assert_eq!(printable("\x1b]0;title\x07"), r"\x1b]0;title\x07");
         assert_eq!(printable("a\rb\x08\x7f"), r"a\x0db\x08\x7f");
         assert_eq!(printable("\u{9b}2J\u{202e}"), r"\u{9b}2J\u{202e}");
+    }
+
+    #[test]
+    fn one_line_has_no_line_ending() {
+        assert_eq!(one_line("a\r\nb\n\x1b"), r"a\r\nb\n\x1b");
     }
 
     #[test]

@@ -147,7 +147,8 @@ impl<'writer> FormatFields<'writer> for PrintableFields {
     ) -> std::fmt::Result {
         let mut text = String::new();
         DefaultFields::new().format_fields(Writer::new(&mut text), fields)?;
-        writer.write_str(&printable(&text))
+        // Further lines are indented, so that none can pass for a log entry of its own.
+        writer.write_str(&printable(&text).replace('\n', "\n\t"))
     }
 }
 

@@ -80,10 +80,6 @@ impl Authorities {
         self.anchors.is_empty()
     }
 
-    pub fn anchors(&self) -> Vec<TrustAnchor<'static>> {
-        self.anchors.clone()
-    }
-
     /// Whether the two lists have a CA's key in common.
     pub fn overlaps(&self, other: &Authorities) -> bool {
         self.certificates.iter().any(|ca| other.has_key_of(ca))

@@ -11,22 +11,24 @@ pub mod files;
 pub mod identity;
 pub mod peer;
 pub mod proxy;
+mod roots;
 
 use std::path::PathBuf;
 use std::sync::Arc;
 
 pub use identity::Identity;
+pub use roots::Roots;
 
 /// An error in a certificate, a key, or a name in a certificate.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// A file could not be read or written.
-    #[error("{path}: {source}")]
+    #[error("{path}: {cause}")]
     Io {
         /// The file.
         path: PathBuf,
         /// The operating system's error.
-        source: std::io::Error,
+        cause: std::io::Error,
     },
     /// A file does not have the expected PEM content.
     #[error("{path}: {reason}; expected {wanted} in PEM or DER")]
@@ -101,12 +103,10 @@ pub fn provider() -> Arc<rustls::crypto::CryptoProvider> {
 
 /// Builds a standard TLS client configuration, which verifies the server's name and checks its
 /// certificate chain against `roots`.
-pub fn trusting(roots: rustls::RootCertStore) -> Result<rustls::ClientConfig, Error> {
-    let config = rustls::ClientConfig::builder_with_provider(provider())
-        .with_safe_default_protocol_versions()?
-        .with_root_certificates(roots)
-        .with_no_client_auth();
-    Ok(config)
+pub fn trusting(roots: Roots) -> Result<rustls::ClientConfig, Error> {
+    let builder = rustls::ClientConfig::builder_with_provider(provider())
+        .with_safe_default_protocol_versions()?;
+    Ok(roots.configure(builder).with_no_client_auth())
 }
 
 #[cfg(test)]

@@ -281,15 +281,6 @@ pub fn server_authorities(bytes: &[u8]) -> Result<Vec<CertificateDer<'static>>, 
     Input::split(bytes)?.certificates(Some(Content::ServerAuthorities))
 }
 
-/// Returns the [`server_authorities`] as PEM text that can be given to any client.
-pub fn server_authorities_text(bytes: &[u8]) -> Result<String, Error> {
-    let authorities = server_authorities(bytes)?;
-    Ok(authorities
-        .iter()
-        .map(|der| encode("CERTIFICATE", der))
-        .collect())
-}
-
 /// Returns the first private key, and ignores everything else.
 pub fn private_key(bytes: &[u8]) -> Result<PrivateKeyDer<'static>, Error> {
     let input = Input::split(bytes)?;

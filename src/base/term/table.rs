@@ -2,10 +2,16 @@
 
 use comfy_table::{Table, presets};
 
-/// Formats rows as left-aligned columns, two spaces apart. Cells are not wrapped to the terminal.
+use pontoon_common::printable::one_line;
+
+/// Formats rows as left-aligned columns, two spaces apart. Each row is one line, whatever its cells
+/// contain.
 pub fn table(rows: &[Vec<String>]) -> String {
     let mut table = Table::new();
-    table.load_style(presets::NOTHING).add_rows(rows);
+    table.load_style(presets::NOTHING);
+    for row in rows {
+        table.add_row(row.iter().map(|cell| one_line(cell)).collect::<Vec<_>>());
+    }
     for column in table.column_iter_mut() {
         column.set_padding((0, 2));
     }
@@ -31,6 +37,11 @@ mod tests {
             1     primary
             22    standby  7"#]]
         .assert_eq(&table(&rows));
+    }
+
+    #[test]
+    fn a_cell_cannot_add_a_row() {
+        assert_eq!(table(&[vec!["a\nb".into()]]), r"a\nb");
     }
 
     #[test]

@@ -333,9 +333,9 @@ impl Client {
             .timeout(REQUEST_TIMEOUT)
             .https_only(true);
         if let Some(path) = &options.server_ca {
-            let text = files::authorities_text(path)?;
-            let ca = reqwest::Certificate::from_pem_bundle(text.as_bytes())?;
-            client = client.tls_certs_merge(ca);
+            let mut roots = files::roots(path)?;
+            roots.add_parsable(rustls_native_certs::load_native_certs().certs);
+            client = client.tls_backend_preconfigured(pontoon_net::tls::trusting(roots)?);
         }
         Ok(Client(client.build()?))
     }

@@ -5,19 +5,28 @@
 //!   replaced.
 //! - A host is reached through its Unix socket or with mutual TLS. Unauthenticated access to the
 //!   Docker API would be root access to the host.
+//! - A host receives the nodes' keys, so only the CA that the file names can vouch for it.
 
 mod file;
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, anyhow, bail, ensure};
 use bollard::errors::Error;
-use bollard::{API_DEFAULT_VERSION, Docker};
+use bollard::{API_DEFAULT_VERSION, BollardRequest, Docker};
 use futures_util::future::join_all;
+use hyper_rustls::HttpsConnector;
+use hyper_util::client::legacy::Client;
+use hyper_util::client::legacy::connect::HttpConnector;
+use hyper_util::rt::TokioExecutor;
+use rustls::sign::SingleCertAndKey;
 use serde::{Deserialize, Serialize};
+
+use pontoon_net::tls::{self, files::Pair};
 
 pub use file::check_docker_hosts;
 
@@ -171,25 +180,48 @@ impl DockerHost {
     pub(crate) async fn connect(&self) -> anyhow::Result<Docker> {
         let connect = async {
             let client = match (&self.ca, &self.cert, &self.key) {
-                (Some(ca), Some(cert), Some(key)) => Docker::connect_with_ssl(
-                    &self.url,
-                    key,
-                    cert,
-                    ca,
-                    REQUEST_TIMEOUT_S,
-                    API_DEFAULT_VERSION,
-                )?,
+                (Some(ca), Some(cert), Some(key)) => {
+                    let pair = Pair {
+                        cert: cert.clone(),
+                        key: key.clone(),
+                    };
+                    tls_client(&self.url, ca, &pair)?
+                }
                 _ => Docker::connect_with_unix(&self.url, REQUEST_TIMEOUT_S, API_DEFAULT_VERSION)?,
             };
-            client.negotiate_version().await
+            anyhow::Ok(client.negotiate_version().await?)
         };
 
         let connected = tokio::time::timeout(Duration::from_secs(REQUEST_TIMEOUT_S), connect).await;
         connected
             .map_err(anyhow::Error::from)
-            .and_then(|c| c.map_err(Into::into))
+            .flatten()
             .with_context(|| format!("Docker host {} at {} is unreachable", self.name, self.url))
     }
+}
+
+/// Creates a client that trusts only `ca`. Bollard's own TLS client also trusts the system's CAs.
+fn tls_client(url: &str, ca: &Path, pair: &Pair) -> anyhow::Result<Docker> {
+    let mut config = tls::trusting(tls::files::roots(ca)?)?;
+    let identity = tls::files::client_identity(pair)?;
+    config.client_auth_cert_resolver = Arc::new(SingleCertAndKey::from(identity));
+
+    let mut tcp = HttpConnector::new();
+    tcp.enforce_http(false);
+    let client = Client::builder(TokioExecutor::new())
+        .pool_max_idle_per_host(0)
+        .build(HttpsConnector::from((tcp, config)));
+    let transport = move |request: BollardRequest| {
+        let response = client.request(request);
+        async move { response.await.map_err(Error::from) }
+    };
+
+    Ok(Docker::connect_with_custom_transport(
+        transport,
+        Some(url.replacen("tcp://", "https://", 1)),
+        REQUEST_TIMEOUT_S,
+        API_DEFAULT_VERSION,
+    )?)
 }
 
 #[cfg(test)]
@@ -292,12 +324,6 @@ mod tests {
         let (_, key) = issued.write(dir.path(), "cert").unwrap();
         let key = std::fs::read_to_string(key).unwrap();
         std::fs::write(dir.path().join("key.pem"), format!("\u{feff}{key}")).unwrap();
-        assert!(
-            error().contains("line 20: Docker host c: the Docker client"),
-            "{}",
-            error()
-        );
-        std::fs::write(dir.path().join("key.pem"), key).unwrap();
         check_docker_hosts(file.path()).unwrap();
     }
 }

@@ -9,11 +9,9 @@ use std::path::Path;
 use anyhow::{Context, ensure};
 use futures_util::future::BoxFuture;
 use reqwest::{Client, ClientBuilder, RequestBuilder, Url};
-use rustls::RootCertStore;
 use serde_json::Value;
 
 use pontoon_common::{background, input};
-use pontoon_login::certificates::Authorities;
 use pontoon_login::keys::KeySet;
 use pontoon_login::{KUBERNETES, KeySource};
 use pontoon_net::{outbound, tls};
@@ -69,14 +67,12 @@ fn with_advice(error: anyhow::Error) -> anyhow::Error {
     error.context("the issuer's server presents a CA's certificate; give it one with CA:FALSE")
 }
 
-fn roots(ca: Option<&str>) -> anyhow::Result<RootCertStore> {
-    let mut roots = RootCertStore::empty();
-    match ca {
-        Some(pem) => roots.extend(Authorities::parse_for_servers(pem)?.anchors()),
-        None => {
-            roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
-        }
+fn roots(ca: Option<&str>) -> anyhow::Result<tls::Roots> {
+    if let Some(pem) = ca {
+        return tls::Roots::parse(pem);
     }
+    let mut roots = tls::Roots::default();
+    roots.add_parsable(rustls_native_certs::load_native_certs().certs);
     Ok(roots)
 }
 
@@ -109,7 +105,7 @@ async fn from_kubernetes() -> anyhow::Result<Value> {
     read_json(request.bearer_auth(token)).await
 }
 
-fn builder(roots: RootCertStore) -> anyhow::Result<ClientBuilder> {
+fn builder(roots: tls::Roots) -> anyhow::Result<ClientBuilder> {
     Ok(Client::builder()
         .user_agent(concat!("pontoon/", env!("CARGO_PKG_VERSION")))
         .tls_backend_preconfigured(tls::trusting(roots)?)

@@ -25,7 +25,7 @@ use rustls::{
 use x509_parser::certificate::X509Certificate;
 use x509_parser::x509::X509Version;
 
-use pontoon_net::tls::{files, provider};
+use pontoon_net::tls::{Roots, files, provider};
 
 /// How much of a server's certificate is verified.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -70,24 +70,24 @@ impl TlsOptions {
         let requested = name_of(self.server_name.as_deref().unwrap_or(host))?;
         let others = [Some(host), self.alias.as_deref()].into_iter().flatten();
 
-        let mut verifier = Verifier {
-            roots: RootCertStore::empty(),
-            given: Vec::new(),
+        let mut roots = Roots::default();
+        let mut given = Vec::new();
+        if self.ca.is_some() || self.ca_dir.is_some() {
+            let in_dir = self.ca_dir.as_deref().map(files::hashed).transpose()?;
+            for path in self.ca.iter().chain(in_dir.iter().flatten()) {
+                given.extend(files::authorities(path)?);
+            }
+            roots.add_parsable(given.clone());
+        } else if self.verify != Verify::Nothing {
+            roots.add_parsable(rustls_native_certs::load_native_certs().certs);
+        }
+        let verifier = Verifier {
+            roots: roots.into_authorities(),
+            given,
             names: others.filter_map(|name| name_of(name).ok()).collect(),
             verify: self.verify,
             algorithms: provider().signature_verification_algorithms,
         };
-        if self.ca.is_some() || self.ca_dir.is_some() {
-            let in_dir = self.ca_dir.as_deref().map(files::hashed).transpose()?;
-            for path in self.ca.iter().chain(in_dir.iter().flatten()) {
-                verifier.given.extend(files::authorities(path)?);
-            }
-            let given = verifier.given.iter().cloned();
-            verifier.roots.add_parsable_certificates(given);
-        } else if self.verify != Verify::Nothing {
-            let system = rustls_native_certs::load_native_certs().certs;
-            verifier.roots.add_parsable_certificates(system);
-        }
 
         let builder = ClientConfig::builder_with_provider(provider())
             .with_safe_default_protocol_versions()?

@@ -14,7 +14,7 @@ use std::time::{Duration, SystemTime};
 
 use rcgen::{
     BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
-    KeyUsagePurpose,
+    KeyUsagePurpose, date_time_ymd,
 };
 
 use pontoon_common::fs::{put, replace, write_beside};
@@ -39,6 +39,8 @@ pub struct Authority {
     dir: PathBuf,
     cert_pem: String,
     issuer: Issuer<'static, KeyPair>,
+    /// How long the certificates that it issues are valid, or `None` for ever.
+    leaf_lifetime: Option<Duration>,
 }
 
 /// A certificate and its key, in PEM format.
@@ -82,7 +84,7 @@ impl Authority {
             return Err(with_path(&cert_path)(source));
         }
 
-        let params = ca_params(name);
+        let params = ca_params(name, Some(CA_LIFETIME));
         let key = KeyPair::generate()?;
         let cert_pem = params.self_signed(&key)?.pem();
         replace(&key_path, key.serialize_pem().as_bytes(), 0o600).map_err(with_path(&key_path))?;
@@ -92,6 +94,7 @@ impl Authority {
             dir: dir.to_owned(),
             cert_pem,
             issuer: Issuer::new(params, key),
+            leaf_lifetime: Some(LEAF_VALID),
         })
     }
 
@@ -105,6 +108,7 @@ impl Authority {
             dir: dir.to_owned(),
             cert_pem,
             issuer,
+            leaf_lifetime: Some(LEAF_VALID),
         })
     }
 
@@ -197,7 +201,7 @@ impl Authority {
         usage: &[ExtendedKeyUsagePurpose],
     ) -> Result<Issued, Error> {
         let mut params = CertificateParams::new(names.to_vec())?;
-        set_validity(&mut params, LEAF_VALID);
+        set_validity(&mut params, self.leaf_lifetime);
         params.distinguished_name = rcgen::DistinguishedName::new();
         params
             .distinguished_name
@@ -220,6 +224,9 @@ impl Authority {
 /// Derives a CA from a secret, so that everybody who knows the secret has the same CA. Its key is
 /// an Ed25519 key, which is never written. Its certificate is written into `dir`.
 ///
+/// Its certificates are valid at any time, so a wrong clock cannot shut a host out. An expiry would
+/// protect nothing, because whoever can read a host's key can also read the secret.
+///
 /// # Errors
 /// Fails if the certificate cannot be written.
 pub fn derive(dir: &Path, name: &str, secret: &[u8]) -> Result<Authority, Error> {
@@ -230,7 +237,7 @@ pub fn derive(dir: &Path, name: &str, secret: &[u8]) -> Result<Authority, Error>
     let seed = ring::hmac::sign(&hmac_key, b"pontoon certificate authority 1");
     let key = KeyPair::try_from([PKCS8_PREFIX, seed.as_ref()].concat())?;
 
-    let params = ca_params(name);
+    let params = ca_params(name, None);
     let cert_pem = params.self_signed(&key)?.pem();
     let cert_path = dir.join(CA_CERT);
     replace(&cert_path, cert_pem.as_bytes(), 0o644).map_err(with_path(&cert_path))?;
@@ -238,12 +245,13 @@ pub fn derive(dir: &Path, name: &str, secret: &[u8]) -> Result<Authority, Error>
         dir: dir.to_owned(),
         cert_pem,
         issuer: Issuer::new(params, key),
+        leaf_lifetime: None,
     })
 }
 
-fn ca_params(name: &str) -> CertificateParams {
+fn ca_params(name: &str, lifetime: Option<Duration>) -> CertificateParams {
     let mut params = CertificateParams::default();
-    set_validity(&mut params, CA_LIFETIME);
+    set_validity(&mut params, lifetime);
     params.distinguished_name = rcgen::DistinguishedName::new();
     params.distinguished_name.push(DnType::CommonName, name);
     params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
@@ -255,17 +263,20 @@ fn ca_params(name: &str) -> CertificateParams {
     params
 }
 
-/// Starts the validity period a day ago, for hosts whose clock is behind.
-fn set_validity(params: &mut CertificateParams, lifetime: Duration) {
+/// Starts the validity period a day ago, for hosts whose clock is behind. Without a `lifetime`, the
+/// period includes all times.
+fn set_validity(params: &mut CertificateParams, lifetime: Option<Duration>) {
     let now = SystemTime::now();
-    params.not_before = (now - DAY).into();
-    params.not_after = (now + lifetime).into();
+    (params.not_before, params.not_after) = match lifetime {
+        Some(lifetime) => ((now - DAY).into(), (now + lifetime).into()),
+        None => (date_time_ymd(1970, 1, 1), date_time_ymd(9999, 12, 31)),
+    };
 }
 
 /// Adds the file's path to an I/O error.
 fn with_path(path: &Path) -> impl FnOnce(std::io::Error) -> Error {
-    move |source| Error::Io {
+    move |cause| Error::Io {
         path: path.to_owned(),
-        source,
+        cause,
     }
 }

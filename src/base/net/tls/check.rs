@@ -9,7 +9,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, anyhow, bail, ensure};
-use rustls::client::WebPkiServerVerifier;
 use rustls::client::danger::ServerCertVerifier;
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::WebPkiClientVerifier;
@@ -75,7 +74,7 @@ fn validity_at(path: &Path, now: u64) -> anyhow::Result<()> {
 /// Checks that `cert` (a node, gateway or admin certificate) is accepted by peers that trust `ca`.
 pub fn peer_issuer(cert: &Path, ca: &Path) -> anyhow::Result<()> {
     let chain = files::certificates(cert).map_err(explain)?;
-    let roots = Arc::new(files::roots(ca).map_err(explain)?);
+    let roots = Arc::new(files::cluster_roots(ca).map_err(explain)?);
     let verifier = WebPkiClientVerifier::builder_with_provider(roots, provider()).build()?;
     let verified =
         verifier.verify_client_cert(&chain[0], &chain[1..], nearest_valid_time(&chain[0]));
@@ -89,13 +88,12 @@ pub fn peer_issuer(cert: &Path, ca: &Path) -> anyhow::Result<()> {
 /// Checks that clients that trust `ca` accept the certificate for `host`.
 pub fn server_issuer(cert: &Path, ca: &Path, host: &str) -> anyhow::Result<()> {
     let chain = files::certificates(cert).map_err(explain)?;
-    let roots = Arc::new(files::roots(ca).map_err(explain)?);
-    let verifier = WebPkiServerVerifier::builder_with_provider(roots, provider()).build()?;
+    let roots = files::roots(ca).map_err(explain)?;
     let name = ServerName::try_from(host.trim_matches(['[', ']']))
         .with_context(|| format!("invalid host {host:?}"))?;
 
     let now = nearest_valid_time(&chain[0]);
-    let verified = verifier.verify_server_cert(&chain[0], &chain[1..], &name, &[], now);
+    let verified = roots.verify_server_cert(&chain[0], &chain[1..], &name, &[], now);
     verified.map(drop).map_err(|error| {
         anyhow!(
             "clients may reject {} ({error}); use a certificate that {} issued for {host}",
@@ -121,8 +119,8 @@ fn nearest_valid_time(der: &CertificateDer<'_>) -> UnixTime {
 
 fn explain(error: Error) -> anyhow::Error {
     match error {
-        Error::Io { path, source } => anyhow!(
-            "cannot read {}: {source}; specify a PEM file that this user can read",
+        Error::Io { path, cause } => anyhow!(
+            "cannot read {}: {cause}; specify a PEM file that this user can read",
             path.display()
         ),
         other => anyhow!("{other}"),

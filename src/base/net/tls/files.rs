@@ -7,7 +7,7 @@
 //! Invariant: a certificate is loaded only together with its matching key. A mismatch, as when only
 //! one of the two has been replaced yet, is an error, and the next poll tries again.
 
-use super::Error;
+use super::{Error, Roots};
 use anyhow::Context;
 use pontoon_pem::Content;
 use rustls::RootCertStore;
@@ -86,9 +86,9 @@ fn read<T>(
     wanted: &'static str,
     decode: fn(&[u8]) -> Result<T, pontoon_pem::Error>,
 ) -> Result<T, Error> {
-    let bytes = pontoon_pem::read(path).map_err(|source| Error::Io {
+    let bytes = pontoon_pem::read(path).map_err(|cause| Error::Io {
         path: path.to_owned(),
-        source,
+        cause,
     })?;
     decode(&bytes).map_err(|error| Error::Pem {
         path: path.to_owned(),
@@ -128,9 +128,9 @@ pub fn hashed(dir: &Path) -> Result<Vec<PathBuf>, Error> {
 
     let mut paths = match list() {
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => Vec::new(),
-        listed => listed.map_err(|source| Error::Io {
+        listed => listed.map_err(|cause| Error::Io {
             path: dir.to_owned(),
-            source,
+            cause,
         })?,
     };
     paths.retain(|path| is_hashed(path) && path.is_file());
@@ -144,12 +144,24 @@ pub fn authorities_text(path: &Path) -> Result<String, Error> {
 }
 
 /// Reads the [`authorities`] of a file as trusted roots.
-pub fn roots(path: &Path) -> Result<RootCertStore, Error> {
-    let mut roots = RootCertStore::empty();
+pub fn roots(path: &Path) -> Result<Roots, Error> {
+    let mut roots = Roots::default();
     for root in authorities(path)? {
         roots.add(root)?;
     }
     Ok(roots)
+}
+
+/// Reads the CAs that issue the certificates of a cluster's members. Fails if there are none.
+pub(super) fn cluster_roots(path: &Path) -> Result<RootCertStore, Error> {
+    let authorities = roots(path)?.into_authorities();
+    if authorities.is_empty() {
+        return Err(Error::Roots(format!(
+            "{} contains no CA; use a certificate with CA:TRUE and the key usage keyCertSign",
+            path.display()
+        )));
+    }
+    Ok(authorities)
 }
 
 /// The earliest expiry among a PEM file's certificates, in Unix seconds. `None` if the file cannot

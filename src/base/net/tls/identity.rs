@@ -82,14 +82,18 @@ impl Identity {
     }
 }
 
-/// Reads the cluster out of a verified certificate. Returns `None` unless it is a node's.
-pub(super) fn cluster_of_node(certificate: &CertificateDer<'_>) -> Option<String> {
+/// Reads the cluster and the node id out of a verified certificate. Returns `None` unless it is a
+/// node's.
+pub(super) fn node_of(certificate: &CertificateDer<'_>) -> Option<(String, u64)> {
     let parsed = webpki::EndEntityCert::try_from(certificate).ok()?;
     let name = parsed
         .valid_dns_names()
         .find_map(|name| name.strip_suffix(SUFFIX))?;
     let (_, cluster) = name.split_once('.')?;
-    matches!(Identity::of(certificate, cluster), Ok(Identity::Node(_))).then(|| cluster.into())
+    match Identity::of(certificate, cluster) {
+        Ok(Identity::Node(id)) => Some((cluster.into(), id)),
+        _ => None,
+    }
 }
 
 /// Checks that a cluster id is a valid DNS label.

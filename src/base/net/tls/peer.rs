@@ -7,8 +7,8 @@
 //! Session resumption is disabled, so every connection is authenticated in full and a renewed CA
 //! applies from the next connection.
 
-use super::files::{Pair, Reload, Stamps, roots};
-use super::identity::{Identity, check_cluster_id, cluster_of_node};
+use super::files::{Pair, Reload, Stamps, cluster_roots};
+use super::identity::{Identity, check_cluster_id, node_of};
 use super::{Error, provider};
 use arc_swap::ArcSwap;
 use parking_lot::Mutex;
@@ -129,17 +129,18 @@ impl Credentials {
         })
     }
 
-    /// Completes the server side of a shard session's handshake. Returns the client's cluster.
+    /// Completes the server side of a shard session's handshake. Returns the client's cluster and
+    /// node id.
     pub(crate) async fn accept_shard(
         &self,
         start: StartHandshake<TcpStream>,
-    ) -> std::io::Result<(tokio_rustls::server::TlsStream<TcpStream>, String)> {
+    ) -> std::io::Result<(tokio_rustls::server::TlsStream<TcpStream>, String, u64)> {
         let server = self.loaded.load().shard_server.clone();
         let stream = start.into_stream(server).await?;
 
         let chain = stream.get_ref().1.peer_certificates();
-        match chain.and_then(<[_]>::first).and_then(cluster_of_node) {
-            Some(cluster) => Ok((stream, cluster)),
+        match chain.and_then(<[_]>::first).and_then(node_of) {
+            Some((cluster, node)) => Ok((stream, cluster, node)),
             None => Err(permission_denied(
                 "a shard session needs a node certificate".into(),
             )),
@@ -273,7 +274,7 @@ impl Credentials {
     }
 
     fn load(cluster: &Arc<str>, files: &Files) -> Result<Loaded, Error> {
-        let roots = Arc::new(roots(&files.ca)?);
+        let roots = Arc::new(cluster_roots(&files.ca)?);
         let key = Arc::new(files.pair.load()?);
         let own = Identity::of(key.end_entity_cert()?, cluster)?;
 

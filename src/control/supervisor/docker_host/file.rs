@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context, anyhow, ensure};
+use anyhow::{Context, anyhow};
 use serde::Deserialize;
 use toml::Spanned;
 
@@ -180,7 +180,6 @@ impl Entry {
             (cert, check::certificate(&pair.cert)),
             (key, check::pair(&pair)),
         ] {
-            let checked = checked.and_then(|()| check_encoding(&path(value)));
             checked.map_err(|error| self.invalid(value, &format!("{error:#}")))?;
         }
         Ok(())
@@ -194,24 +193,4 @@ impl Entry {
 
 fn path(value: &Spanned<String>) -> PathBuf {
     input::trim_path(value.get_ref()).into()
-}
-
-/// Checks that a TLS file is plain PEM, with its line breaks and without a byte order mark or
-/// indentation. The Docker client library opens the file itself, accepts nothing else, and may quote
-/// a key in its error.
-fn check_encoding(path: &Path) -> anyhow::Result<()> {
-    let bytes = std::fs::read(path)?;
-    let text = String::from_utf8_lossy(&bytes);
-    let lines = text.split(['\n', '\r']);
-    let markers = lines.filter_map(|line| line.trim_end().strip_prefix("-----BEGIN "));
-    let labels: Vec<&str> = markers.map(|rest| rest.trim_end_matches('-')).collect();
-
-    let is_known = |label: &&str| *label == "CERTIFICATE" || label.ends_with("PRIVATE KEY");
-    ensure!(
-        labels.iter().any(is_known) && !labels.iter().any(|label| label.contains('-')),
-        "the Docker client cannot read {}; save it as UTF-8 without a byte order mark or \
-         indentation, in PEM with its line breaks",
-        path.display()
-    );
-    Ok(())
 }
