@@ -271,6 +271,19 @@ pub fn rules_on_disk(
     Ok((node.last, rules))
 }
 
+/// Returns the users and settings after a backup's `checkpoint` and the `entries` that follow it.
+/// The checkpoint is moved into the empty directory `scratch`. Blocks.
+pub fn rules_in_backup(
+    scratch: &Path,
+    checkpoint: &Path,
+    entries: impl Iterator<Item = wal::Entry>,
+) -> anyhow::Result<Rules> {
+    let (store, _) = open_store(scratch)?;
+    let position = store.install_blocking(checkpoint)?;
+    let stored = rules::in_store(&store)?;
+    rules::after(stored, Some(&position), entries.map(decode))
+}
+
 fn open_store(data_dir: &Path) -> Result<(Store, Option<store::Position>), store::Error> {
     let options = store::Options::new(data_dir.join("store"));
     Store::open(options, Box::new(|_| ()))

@@ -3,6 +3,7 @@
 //! module submits executed batches to Raft.
 
 mod full_disk;
+mod hung_disk;
 mod proposer;
 mod purge;
 pub(crate) mod roles;
@@ -12,7 +13,7 @@ mod tiering;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use openraft::error::RaftError;
@@ -103,6 +104,7 @@ pub struct Group {
     pub(super) transfers: [Arc<tokio::sync::Mutex<()>>; 2],
     role_metrics: roles::RoleMetrics,
     last_proposal_ms: AtomicU64,
+    has_hung_disk: AtomicBool,
     /// The earliest expiry of a certificate that is overdue for renewal, in Unix seconds; 0 = none.
     pub(super) certificate_ends_s: AtomicU64,
     pub(super) clock: Clock,
@@ -266,6 +268,7 @@ impl Group {
             joining: Arc::default(),
             transfers: Default::default(),
             last_proposal_ms: AtomicU64::new(0),
+            has_hung_disk: AtomicBool::new(false),
             certificate_ends_s: AtomicU64::new(0),
             clock,
             options,
@@ -287,6 +290,7 @@ impl Group {
         tokio::spawn(group.clone().report_direct_commits());
         tokio::spawn(group.clone().tick());
         tokio::spawn(group.clone().hand_over_when_full());
+        tokio::spawn(group.clone().hand_over_when_hung());
         tokio::spawn(group.clone().sweep_keys());
         tokio::spawn(group.clone().expire_fields());
         tokio::spawn(group.clone().maintain_tiering());
@@ -403,9 +407,10 @@ impl Group {
 
                     let alone = membership.voter_ids().nth(1).is_none();
                     core.set_group_commit(!alone);
+                    let cannot_commit = || self.lacks_quorum() || self.is_disk_hung();
                     let needs_epoch = match core.role {
                         Role::Leading { .. } | Role::Opening { .. } => opened_term != term,
-                        Role::Standby if opened_term == term && !alone && self.lacks_quorum() => {
+                        Role::Standby if opened_term == term && !alone && cannot_commit() => {
                             self.reopen.notify_one();
                             false
                         }

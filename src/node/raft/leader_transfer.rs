@@ -51,7 +51,7 @@ pub enum TransferError {
 }
 
 /// Resumes sessions when dropped, whether or not the transfer succeeded.
-struct PauseGuard<'a>(&'a Group);
+pub(super) struct PauseGuard<'a>(pub &'a Group);
 
 impl Drop for PauseGuard<'_> {
     fn drop(&mut self) {
@@ -129,7 +129,7 @@ impl Group {
 
     /// Waits until the successor has every log entry. Otherwise it ignores the transfer, and a new
     /// leader is elected only after an election timeout.
-    async fn wait_for_catch_up(&self, to: NodeId) -> Result<(), TransferError> {
+    pub(super) async fn wait_for_catch_up(&self, to: NodeId) -> Result<(), TransferError> {
         let deadline = Instant::now() + CATCH_UP_TIMEOUT;
         let mut metrics = self.raft.metrics();
         loop {

@@ -65,7 +65,12 @@ impl Group {
     }
 
     /// Whether this node leads a majority, or has heard from a leader within the session lease.
+    /// A node whose disk hangs can neither lead nor follow a change of leader.
     pub fn reaches_leader(&self) -> bool {
+        if self.is_disk_hung() {
+            return false;
+        }
+
         let leads = self.is_leader() && (self.lease.valid() || !self.lacks_quorum());
         let silence = self.lease.silence_of_leader();
         leads || silence.is_some_and(|silence| silence < self.session_lease())
@@ -75,7 +80,10 @@ impl Group {
     /// a new one when the majority returns.
     pub async fn resign(&self) {
         if self.engine.leading() && !self.reaches_leader() {
-            tracing::warn!("no majority answers; this member no longer acts as the primary");
+            // A hung disk has been reported, and may hold the log file.
+            if !self.is_disk_hung() {
+                tracing::warn!("no majority answers; this member no longer acts as the primary");
+            }
             self.end_epoch().await;
         }
     }

@@ -21,6 +21,8 @@ use crate::{Server, replicaof};
 
 /// How often a node checks whether a correction is due.
 const REVIEW_INTERVAL: Duration = Duration::from_millis(500);
+/// How far a shard may be behind its wall clocks before it moves or receives slots.
+const MOVE_LAG_MAX_MS: u64 = 100;
 
 /// Sets cluster time to that of the wall clocks, in the pending batch. Returns the step in
 /// milliseconds.
@@ -38,6 +40,18 @@ pub(crate) fn correct(server: &Server, core: &mut EngineState) -> Result<i64, Co
         replicaof::after_correction(&mut core.ctx(0), step_ms)?;
     }
     Ok(step_ms)
+}
+
+/// Steps a shard forward that is too far behind for a move of slots, but not far enough for a
+/// correction to become due. A promoted region is behind by the delay of its link, and adjusting
+/// the rate would take minutes.
+pub(crate) fn catch_up_for_move(server: &Server, core: &mut EngineState) {
+    let wall_ms = ClusterClock::of(&server.engine).trusted_wall_ms();
+    let lag_ms = wall_ms.map_or(0, |ms| ms.saturating_sub(clock::current_us(core) / 1000));
+    if (MOVE_LAG_MAX_MS..=clock::SKEW_MAX_MS).contains(&lag_ms) {
+        // After a failure, the move reports the difference between the shards.
+        let _ = correct(server, core);
+    }
 }
 
 /// Makes each correction that becomes due, until the server stops. Logs what keeps one waiting.

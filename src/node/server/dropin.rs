@@ -11,6 +11,7 @@ pub(crate) mod local;
 pub(crate) mod messages;
 pub(crate) mod renames;
 mod saves;
+pub(crate) mod waiting;
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
@@ -25,8 +26,8 @@ use pontoon_engine::command::{Args, CommandError};
 
 pub use self::commands::{Action, Request};
 pub(crate) use self::commands::{
-    awaits_exit, handler_of, is_info, is_local_command, needs_no_majority, request_reload,
-    save_after_flush,
+    awaits_exit, handler_of, is_local_command, needs_no_majority, only_reports, request_reload,
+    request_shutdown, save_after_flush,
 };
 pub use self::local::{Local, Rewrite, Running, TlsFiles, local_of};
 pub use self::messages::{Question, ask_member};
@@ -35,6 +36,7 @@ pub use self::saves::{History, Job, Saves, disconnect_clients};
 pub(crate) use self::saves::{
     apply_settings, check_appendonly, check_files, note_flush, save_full_sync,
 };
+pub use self::waiting::{start_waiting, stop_waiting};
 pub use crate::commands::config::dropin::{
     Configuration, Stamp, apply_configuration, canonical_name, normalize, parameter_names,
     replace_users, stored_configuration, stored_entry, stored_settings, stored_stamp, write_stamp,
@@ -72,6 +74,8 @@ pub struct Process {
     pub is_protected: AtomicBool,
     /// The server has no group, and therefore no log and no store.
     pub is_alone: bool,
+    /// The member has found no majority since its start, and serves only its operator.
+    pub is_waiting: AtomicBool,
     /// Whether DEBUG is allowed to local clients, although it is restricted.
     pub allows_local_debug: bool,
     /// Whether DEBUG is restricted by `enable-debug-command`, and not by `rename-command`.
@@ -137,6 +141,7 @@ pub(crate) fn info_field(server: &Server, name: &str) -> Option<String> {
     let parameter = |name| process.parameters.get(name).map_or("", String::as_str);
 
     Some(match name {
+        "loading" if waiting::is_waiting(server) => "1".into(),
         "config_file" => process.config_file.clone(),
         "process_supervised" => parameter("supervised").into(),
         "listener0" => match (parameter("port"), parameter("tls-port")) {

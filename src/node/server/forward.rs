@@ -217,6 +217,9 @@ struct Capabilities {
     /// See [`Client::routed_from`].
     #[serde(skip_serializing_if = "Option::is_none")]
     routed_from: Option<u16>,
+    /// The router's node in that shard. Release 0.6.0 names none, and so gets no lease.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    router_node: Option<u64>,
     /// An admin session has opened this routed session, to search all shards.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     is_routed_for_admin: bool,
@@ -241,6 +244,7 @@ impl Capabilities {
             capa_shards: client.capa_shards.load(Relaxed),
             routed_by: 0,
             routed_from: None,
+            router_node: None,
             is_routed_for_admin: false,
             is_guest: client.is_guest.load(Relaxed),
             is_http: client.is_http(),
@@ -262,6 +266,9 @@ impl Capabilities {
             .fetch_or(self.uses_replica_endpoint, Relaxed);
         if let Some(origin) = self.routed_from {
             let _ = client.routed_from.set(origin);
+        }
+        if let Some(router) = self.routed_from.zip(self.router_node) {
+            let _ = client.lease.router.set(router);
         }
         if let Some(choice) = self.durability {
             client.durability.choose(choice);
@@ -363,7 +370,7 @@ pub(crate) fn routed_opening(
     proto: Proto,
     tracking: Option<Options>,
     db: u32,
-    origin: u16,
+    (origin, node): (u16, u64),
     version: u64,
 ) -> Vec<u8> {
     let client = &session.client;
@@ -384,6 +391,7 @@ pub(crate) fn routed_opening(
         durability: Some(client.durability.choice()),
         routed_by: version,
         routed_from: Some(origin),
+        router_node: Some(node),
         is_routed_for_admin: session.login.is_admin,
         ..Capabilities::default()
     };

@@ -445,9 +445,7 @@ impl Origin {
             greeting: None,
         }
     }
-}
 
-impl Origin {
     fn of(tcp: &TcpStream, addr: SocketAddr) -> Origin {
         Origin {
             addr,
@@ -666,13 +664,18 @@ async fn admit<S: tokio::io::AsyncRead + tokio::io::AsyncWrite + Unpin>(
         server.clients.remove(session.client.id);
         return tracing::debug!(%addr, "connection refused by the settings for certificates");
     }
-    if let Some(greeting) = origin.greeting
+    let mut greeting = origin.greeting;
+    let input = greeting.as_mut().map(|greeting| greeting.take_held());
+    if let Some(greeting) = greeting
         && !greeting.restore(&server, &mut session)
     {
         server.clients.remove(session.client.id);
         return tracing::debug!(%addr, "connection closed: the loaded users refuse its login");
     }
-    Conn::open(stream, server, session).run_any_protocol().await;
+    Conn::open(stream, server, session)
+        .with_input(input.unwrap_or_default())
+        .run_any_protocol()
+        .await;
 }
 
 #[cfg(test)]

@@ -3,6 +3,7 @@
 //! A frozen or cut-off machine closes no connection, so each side acts on Raft's heartbeats:
 //! - The primary withdraws the blocked commands of a node that has been silent for one lease, so
 //!   that it pops no element for a client that may be gone. Later it ends that node's sessions.
+//! - It does the same for the router of another shard, whose pings stand in for the heartbeats.
 //! - A node that has no contact with a primary is *isolated*, and releases its waiting clients.
 //!
 //! Invariant: a blocked command is withdrawn under the engine's lock. It has therefore either had
@@ -21,6 +22,8 @@ use crate::{Server, dropin};
 pub(crate) const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// After this many leases, the primary ends all sessions of a silent node.
 const LEASES_UNTIL_END: u32 = 10;
+/// How long a stopping standby waits for the next request of an idle connection; see [`drain`].
+const GRACE_PERIOD: Duration = Duration::from_millis(500);
 /// How long a stopping node waits for the replies that it owes, and how often it checks.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
 const DRAIN_INTERVAL: Duration = Duration::from_millis(5);
@@ -46,6 +49,8 @@ pub struct Presence {
     contact: std::sync::OnceLock<Box<dyn Contact>>,
     was_isolated: AtomicBool,
     is_stopping: AtomicBool,
+    /// The grace period of a stopping node has ended, so it reads no more requests.
+    is_closing: AtomicBool,
 }
 
 impl Presence {
@@ -64,6 +69,11 @@ impl Presence {
     pub(crate) fn is_stopping(&self) -> bool {
         self.is_stopping.load(Relaxed)
     }
+
+    #[inline]
+    fn is_closing(&self) -> bool {
+        self.is_closing.load(Relaxed)
+    }
 }
 
 /// The state of a session that another node forwards here.
@@ -71,6 +81,8 @@ impl Presence {
 pub(crate) struct Lease {
     /// The id of that node, or 0 if it belongs to another shard.
     pub node: std::sync::OnceLock<u64>,
+    /// For a routed session or a shard session, the shard and the id of the node that opened it.
+    pub router: std::sync::OnceLock<(u16, u64)>,
     /// That node is silent, so the session's blocked command must be withdrawn.
     pub has_lapsed: AtomicBool,
 }
@@ -110,6 +122,7 @@ pub async fn watch(server: Weak<Server>, contact: Box<dyn Contact>) {
 
         if leading_for >= contact.lease() {
             expire_leases(&server, &**contact, leading_for);
+            expire_routed_leases(&server, contact.lease());
         }
         set_isolated(&server, &**contact, alone_for >= contact.lease());
     }
@@ -155,17 +168,49 @@ fn expire_leases(server: &Server, contact: &dyn Contact, leading_for: Duration) 
     }
 }
 
+fn expire_routed_leases(server: &Server, lease: Duration) {
+    let Some(shards) = server.live.shards() else {
+        return;
+    };
+    let mut silent = shards.silent_routers(lease);
+    // The search for a shard's primary may have pinged this node itself, which needs no lease.
+    silent.retain(|router| *router != (shards.number, server.view.borrow().node_id));
+    if silent.is_empty() {
+        return;
+    }
+
+    let has_lapsed = |client: &Client| {
+        let router = client.lease.router.get();
+        router.is_some_and(|router| silent.contains(router))
+    };
+    let mut clients = server.clients.select(has_lapsed);
+    clients.sort_unstable_by_key(|client| client.id);
+
+    for client in clients {
+        if client.about.lock().blocked {
+            client.lease.has_lapsed.store(true, Relaxed);
+            client.wake();
+        }
+    }
+}
+
 /// Whether a request should fail at once, instead of waiting for a primary. The clients of a group
 /// then try another member.
 pub(crate) fn is_hopeless(server: &Server) -> bool {
-    server.presence.is_stopping() || dropin::is_member(server) && server.presence.is_isolated()
+    server.presence.is_closing() || dropin::is_member(server) && server.presence.is_isolated()
 }
 
-/// Whether this node is stopping, and closes this connection once it owes no reply. HTTP clients
-/// have their own steps, and Redis replicas must still receive the last writes.
+/// Whether this node is stopping, and will close this connection. HTTP clients have their own
+/// steps, and Redis replicas must still receive the last writes.
+#[inline]
+pub(crate) fn will_dismiss(server: &Server, client: &Client) -> bool {
+    server.presence.is_stopping() && is_ordinary(client) && client.lease.node.get().is_none()
+}
+
+/// Whether this node closes this connection as soon as it owes no reply.
 #[inline]
 pub(crate) fn dismisses(server: &Server, client: &Client) -> bool {
-    server.presence.is_stopping() && is_ordinary(client) && client.lease.node.get().is_none()
+    server.presence.is_closing() && will_dismiss(server, client)
 }
 
 fn is_ordinary(client: &Client) -> bool {
@@ -174,10 +219,24 @@ fn is_ordinary(client: &Client) -> bool {
 
 /// Ends the sessions of a stopping node, which has already handed over if it was the primary. It
 /// withdraws their blocked commands, and delivers the replies of those that have run.
+///
+/// A request fails if it crosses the close of its connection, and Celery then drops the task that
+/// it has just popped. So for a grace period, a standby closes each connection right behind a
+/// reply, where a driver sees the close before it sends more.
 pub async fn drain(server: &Arc<Server>) {
-    if server.presence.is_stopping.swap(true, Relaxed) {
+    let presence = &server.presence;
+    if presence.is_stopping.swap(true, Relaxed) {
         return;
     }
+    if !server.engine.leading() && presence.reaches_primary() {
+        wait_for_sessions(server, GRACE_PERIOD).await;
+    }
+
+    presence.is_closing.store(true, Relaxed);
+    wait_for_sessions(server, DRAIN_TIMEOUT).await;
+}
+
+async fn wait_for_sessions(server: &Server, timeout: Duration) {
     server.clients.wake_all();
 
     let must_finish = |client: &Arc<Client>| {
@@ -185,7 +244,7 @@ pub async fn drain(server: &Arc<Server>) {
         let stays = client.lease.node.get().is_some() && server.engine.leading();
         is_ordinary(client) && !stays && !dropin::awaits_exit(client)
     };
-    let deadline = Instant::now() + DRAIN_TIMEOUT;
+    let deadline = Instant::now() + timeout;
     while server.clients.list().iter().any(must_finish) && Instant::now() < deadline {
         sleep(DRAIN_INTERVAL).await;
     }
@@ -193,5 +252,6 @@ pub async fn drain(server: &Arc<Server>) {
 
 /// Serves clients again, after a stop has failed.
 pub fn cancel_drain(server: &Server) {
+    server.presence.is_closing.store(false, Relaxed);
     server.presence.is_stopping.store(false, Relaxed);
 }

@@ -173,6 +173,8 @@ struct Inner {
     pending_committed: Option<Option<Id>>,
     /// Whether the queue holds an operation that must be written now, not with a later batch.
     urgent: bool,
+    /// Whether the writer has taken a batch that is not on disk yet.
+    is_writing: bool,
     closing: bool,
     /// The error that stopped the log.
     stopped: Option<(io::ErrorKind, String)>,
@@ -649,6 +651,14 @@ impl Log {
     /// that add data are refused.
     pub fn free_above_mark(&self) -> u64 {
         self.shared.options.space.room()
+    }
+
+    /// Returns a number that grows with every write and sync, or `None` if no operation waits for
+    /// the disk. The disk hangs if the number stays the same.
+    pub fn progress_while_busy(&self) -> Option<u64> {
+        let inner = self.shared.inner.lock();
+        let is_busy = (inner.urgent || inner.is_writing) && inner.check_running().is_ok();
+        is_busy.then(|| self.shared.counters.progress())
     }
 
     /// The log's current statistics.

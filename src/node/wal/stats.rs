@@ -38,6 +38,10 @@ impl Default for Counters {
 }
 
 impl Counters {
+    pub(crate) fn progress(&self) -> u64 {
+        self.syncs.load(Ordering::Relaxed) + self.bytes_written.load(Ordering::Relaxed)
+    }
+
     pub(crate) fn record_sync(&self, duration: Duration) {
         self.syncs.fetch_add(1, Ordering::Relaxed);
         self.slowest_sync

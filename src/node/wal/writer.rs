@@ -463,6 +463,7 @@ impl Writer {
             inner.index.state.vote = Some(vote);
         }
         inner.queued_bytes -= len;
+        inner.is_writing = false;
         if let Some(active) = inner.segments.back_mut() {
             active.last_index = self.last_index;
         }
@@ -508,6 +509,7 @@ fn take_batch(inner: &mut Inner) -> Option<Batch> {
     if inner.stopped.is_some() || (inner.queue.is_empty() && !inner.closing) {
         return None;
     }
+    inner.is_writing = true;
     let ops = std::mem::take(&mut inner.queue);
     let pending_committed = inner.pending_committed.take();
 

@@ -62,6 +62,7 @@ impl ServerEnv {
             password: Mutex::new(config.password.clone()),
             is_protected: AtomicBool::new(true),
             is_alone,
+            is_waiting: AtomicBool::new(false),
             allows_local_debug: config.text("enable-debug-command") == "local",
             explains_debug: !config.disabled.contains("debug"),
             saves: Mutex::new(saves),

@@ -19,6 +19,7 @@ mod directory;
 mod env;
 mod fork;
 pub mod fuzz;
+mod isolation;
 mod jobs;
 mod load;
 mod locks;

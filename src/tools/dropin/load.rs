@@ -153,7 +153,8 @@ pub(crate) fn group_of(path: &Path) -> Option<String> {
     read_field(path, GROUP_FIELD)
 }
 
-fn read_field(path: &Path, field: &str) -> Option<String> {
+/// Reads an auxiliary field of an RDB file.
+pub(crate) fn read_field(path: &Path, field: &str) -> Option<String> {
     // The auxiliary fields come first.
     let mut found = None;
     let _ = read_file(path, false, &[], &mut |record| {

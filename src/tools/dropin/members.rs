@@ -9,6 +9,7 @@
 //! a group only if every host answers that it is empty. Two histories are never merged.
 
 pub(crate) mod arrival;
+pub(crate) mod ballast;
 mod checks;
 mod copies;
 mod history;
@@ -114,7 +115,8 @@ pub(crate) async fn require_no_group(
         let own = status_of(group).await?;
         if voters(&own).any(|id| id != own.id) {
             bail!(
-                "this directory belongs to a member of a group, but pontoon-members is not set. {}",
+                "this directory belongs to a member of a group, but pontoon-members is not set. \
+                 Put that directive back, and start the server again. {}",
                 recovery::advice(own.id, voters(&own))
             );
         }
@@ -281,6 +283,13 @@ impl Membership {
         if !has_primary(answers) && voters(own).any(|id| id == own.id) {
             let read = tokio::time::timeout(READ_INDEX_TIMEOUT, self.group.apply_read_index());
             let follows_primary = read.await.is_ok_and(|result| result.is_ok());
+            // The other member cannot simply be stopped, because its removal needs its vote.
+            let is_only_host =
+                matches!(answers, [only] if only.status.as_ref().is_ok_and(|s| s.id == own.id));
+            let is_last = is_only_host && voters(own).count() == 2;
+            if follows_primary && is_last && self.network.prober.take_over(own).await.is_ok() {
+                return Ok(());
+            }
             checks::report_missing_primary(&mut self.problems, own, answers, follows_primary);
         }
         Ok(())

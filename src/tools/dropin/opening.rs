@@ -10,6 +10,7 @@
 
 mod agreement;
 mod exchange;
+mod saved;
 mod values;
 
 use std::sync::Arc;
@@ -28,7 +29,8 @@ use pontoon_server::dropin::{self, Stamp};
 use self::agreement::{Agreement, TAKEN_ENTRY};
 use self::exchange::Member;
 pub(crate) use self::exchange::{AclCommand, run_acl_command};
-use self::values::Values;
+pub(crate) use self::saved::SaveKey;
+use self::values::{DEFAULT_USER, Values};
 use crate::config::Config;
 use crate::directory;
 
@@ -56,20 +58,41 @@ fn discount_changes(core: &mut EngineState, unsaved: u64) {
     saves::record_saved_changes(core, changes);
 }
 
+/// Fails if a former member's files would give back access that the group's commands have removed.
+pub(crate) fn check_users_are_current(core: &EngineState, config: &Config) -> anyhow::Result<()> {
+    let Some(taken) = agreement::stored_record(core)? else {
+        return Ok(());
+    };
+
+    let file = Values::of(config.shared());
+    let mut names = file.differences(&agreement::running_values(core));
+    names.retain(|name| name == DEFAULT_USER || values::is_user(name) && file.0.contains_key(name));
+    names.retain(|name| taken.is_unchanged_in(&file, name));
+    anyhow::ensure!(
+        names.is_empty(),
+        "commands have changed or deleted these users of the group, but a single server would take \
+         them from its files as they were: {}. Update the files; `requirepass` is part of the user \
+         default",
+        values::list(&names)
+    );
+    Ok(())
+}
+
 impl Opening {
     /// `size` is the number of hosts in the group.
     pub(crate) fn new(
         config: Arc<Config>,
         server: Arc<Server>,
-        group: Option<Arc<Group>>,
+        group: Option<(Arc<Group>, Arc<SaveKey>)>,
         size: watch::Receiver<usize>,
     ) -> Opening {
-        let member = group.map(|group| {
+        let member = group.map(|(group, key)| {
             let state = directory::read_state().ok().flatten();
             Arc::new(Member {
                 config: config.clone(),
                 server: server.clone(),
                 group,
+                key,
                 values: Mutex::new(Values::of(config.shared())),
                 earlier_server: state.and_then(|state| state.earlier_server),
                 reported_term: AtomicU64::new(0),
@@ -132,8 +155,8 @@ impl Opening {
                 if names != logged && !names.is_empty() {
                     tracing::warn!(
                         "this member's files differ from the group's configuration in: {}. The \
-                         group's values apply until a command changes them, or a majority of the \
-                         members starts with the same new value",
+                         group's values apply until CONFIG SET or an ACL command changes them, or \
+                         you edit the directive again for a majority of the members",
                         values::list(&names)
                     );
                 }

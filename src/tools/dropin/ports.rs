@@ -4,7 +4,8 @@
 //! group refuses TCP connections while it loads or stops, so that clients try another member.
 //!
 //! Invariant: no connection reaches the server before the [`Gate`] opens. Until then the stored
-//! users may be those of an earlier configuration, so a [`Reception`] answers the clients.
+//! users may be those of an earlier configuration, so a [`Reception`] answers the clients. A member
+//! without a majority opens the gate early, but restricts its clients (`isolation`).
 
 use std::convert::Infallible;
 use std::io;
@@ -22,11 +23,11 @@ use tokio::sync::{Semaphore, watch};
 use tokio::task::JoinSet;
 
 use pontoon_common::rlimit;
-use pontoon_server::Server;
 use pontoon_server::listener::loading::{self, Reception, Terms};
 use pontoon_server::listener::{self, Pool};
 
 use crate::config::Config;
+use crate::isolation::Isolation;
 
 const BACKLOG: i32 = 4096;
 /// Clients wait this long in the kernel's queue before they get a reply, so that they do not
@@ -182,17 +183,22 @@ impl Ports {
 
     /// Keeps a starting member's ports open while it finds no primary. No other member would then
     /// serve the clients either, and an operator needs INFO.
-    pub(crate) async fn open_while_isolated(&self, server: &Server) -> io::Result<Infallible> {
-        if !self.is_member {
+    pub(crate) async fn open_while_isolated(
+        &self,
+        isolation: Option<Isolation<'_>>,
+    ) -> io::Result<Infallible> {
+        let Some(mut isolation) = isolation else {
             return std::future::pending().await;
-        }
+        };
 
         let mut reached_at = Instant::now();
         loop {
-            if !server.presence.is_isolated() {
+            if !isolation.server.presence.is_isolated() {
+                self.reception.set_empty_member(None);
                 reached_at = Instant::now();
                 self.close();
             } else if reached_at.elapsed() >= ISOLATION_DELAY {
+                isolation.admit_operator(&self.reception).await;
                 self.open()?;
             }
             tokio::time::sleep(ISOLATION_POLL_INTERVAL).await;

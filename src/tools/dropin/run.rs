@@ -26,10 +26,11 @@ use crate::control::{Control, Signals};
 use crate::directory::{self, Directory, EarlierServer};
 use crate::env::{self, ServerEnv};
 use crate::fork::Task;
+use crate::isolation::Isolation;
 use crate::jobs::Writer;
 use crate::locks::Locks;
-use crate::members::{Membership, arrival, network};
-use crate::opening::Opening;
+use crate::members::{Membership, arrival, ballast, network};
+use crate::opening::{Opening, SaveKey};
 use crate::ports::{Gate, Ports};
 use crate::redis_files::RedisFiles;
 use crate::save::Saver;
@@ -88,6 +89,7 @@ fn start(config: Arc<Config>) -> anyhow::Result<()> {
     let ports = Ports::bind(&config)?;
     let mut locks = Locks::default();
     if secret.is_some() {
+        ballast::release_if_full();
         locks.take_node()?;
         locks.take_rdb(&RedisFiles::of(&config))?;
     } else {
@@ -204,7 +206,7 @@ impl Startup {
         // /tmp may be read-only.
         let _ = tempfile::env::override_temp_dir(directory::ROOT.as_ref());
         let (directory, network) = tokio::select! {
-            opened = arrival::open(&self.config, secret) => opened?,
+            opened = arrival::open(&self.config, &secret) => opened?,
             never = self.manager.limit_wait_for_group() => match never {},
             _ = signals.next() => return Ok(()),
         };
@@ -238,6 +240,7 @@ impl Startup {
                 files: RedisFiles::of(&self.config),
                 directory: directory.clone(),
                 earlier_server,
+                key: Some(Arc::new(SaveKey::derive(&secret))),
             };
             let writer = Writer::Member(Arc::new(saver), group);
             tokio::select! {
@@ -274,15 +277,26 @@ impl Startup {
             Writer::Member(saver, group) => Some((group.clone(), saver.directory.clone())),
             Writer::Alone(_) => None,
         };
+        let key = match &writer {
+            Writer::Member(saver, _) => saver.key.clone(),
+            Writer::Alone(_) => None,
+        };
         let control = Control::new(config.clone(), server.clone(), env.process.clone(), writer);
 
         let (size, sizes) = watch::channel(config.members.len());
         let group = node.as_ref().map(|(group, _)| group.clone());
-        let opening = Opening::new(config.clone(), server.clone(), group, sizes);
+        let isolation = group.clone().map(|group| Isolation {
+            server: server.clone(),
+            group,
+            gate: &self.gate,
+            pool: env.pool.get().cloned(),
+            refused_at: None,
+        });
+        let opening = Opening::new(config.clone(), server.clone(), group.zip(key), sizes);
         let result = tokio::select! {
             result = control.run(requests, signals, &self.ports) => result,
             Err(error) = maintain_group(env, node, &size) => Err(error),
-            Err(error) = self.open(env, &server, opening) => Err(error),
+            Err(error) = self.open(env, &server, opening, isolation) => Err(error),
         };
         self.manager.notify("STOPPING=1");
         result
@@ -294,11 +308,13 @@ impl Startup {
         env: &ServerEnv,
         server: &Server,
         mut opening: Opening,
+        isolation: Option<Isolation<'_>>,
     ) -> anyhow::Result<Infallible> {
         tokio::select! {
             ready = opening.wait_until_ready() => ready?,
-            Err(error) = self.ports.open_while_isolated(server) => return Err(error.into()),
+            Err(error) = self.ports.open_while_isolated(isolation) => return Err(error.into()),
         }
+        dropin::stop_waiting(server);
         self.gate.send_replace(env.pool.get().cloned());
         self.ports.open().context("cannot accept clients")?;
 
@@ -373,5 +389,8 @@ async fn maintain_group(
         return std::future::pending().await;
     };
     let membership = Membership::new(env.config.clone(), group, network, directory);
-    membership.run(size).await
+    tokio::select! {
+        result = membership.run(size) => result,
+        never = ballast::maintain() => match never {},
+    }
 }

@@ -14,10 +14,12 @@ use anyhow::Context;
 use pontoon_common::fs;
 use pontoon_common::incremental_sync::IncrementalSyncWriter;
 use pontoon_engine::EngineState;
-use pontoon_server::{Server, dropin};
+use pontoon_server::Server;
+use pontoon_server::dropin::{self, GROUP_FIELD};
 
 use crate::directory::{Directory, EarlierServer};
 use crate::jobs::Attempt;
+use crate::opening::SaveKey;
 use crate::redis_files::{RedisFiles, Source, temporary_name};
 
 pub(crate) const BUFFER_LEN: usize = 256 * 1024;
@@ -43,6 +45,8 @@ pub(crate) struct Saver {
     pub directory: Arc<Directory>,
     /// The server to assume if the group knows none.
     pub earlier_server: EarlierServer,
+    /// A member has one; the conversion to a single server has none.
+    pub key: Option<Arc<SaveKey>>,
 }
 
 impl Saver {
@@ -50,6 +54,14 @@ impl Saver {
         let stored = dropin::stored_entry(&self.server.engine.lock(), EARLIER_SERVER_ENTRY);
         let stored = stored.and_then(|text| serde_json::from_str(&text).ok());
         stored.unwrap_or(self.earlier_server)
+    }
+
+    /// The auxiliary fields that describe the group.
+    fn group_fields(&self) -> Vec<(&'static str, String)> {
+        let id = self.directory.state().group_id.map(|id| (GROUP_FIELD, id));
+        let key = self.key.as_ref();
+        let configuration = key.and_then(|key| key.field(&self.server.engine.lock()));
+        id.into_iter().chain(configuration).collect()
     }
 
     /// Makes Redis refuse the append-only file, which lacks the writes that follow.
@@ -96,7 +108,7 @@ impl Saver {
             let loader = self.earlier_server().loader();
             let has_snapshot = || attempt.has_snapshot();
             let signals = (&has_snapshot as _, &*attempt.is_cancelled);
-            let origin = (loader, self.directory.state().group_id);
+            let origin = (loader, self.group_fields());
             dropin::write_checkpoint(&self.server, origin, &mut out, in_background, signals)?;
             out.flush()?;
             file.sync_all()?;

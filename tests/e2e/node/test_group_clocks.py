@@ -1,6 +1,7 @@
 """Cluster time follows wall clocks that have agreed for a while, without being asked.
 
-Certificates are not valid before they are issued, so the clocks never go behind the true time.
+A managed node's certificate is not valid before it is issued, so its clock never goes behind the
+true time.
 """
 
 import contextlib
@@ -8,7 +9,7 @@ import time
 
 import pytest
 
-from clocks import HOUR, Clocks
+from clocks import DAY, HOUR, Clocks
 from dropin import Group
 from harness import wait_for
 from regions import dev, wait_equal
@@ -164,3 +165,13 @@ def test_a_standby_region_follows_its_clocks_only_after_a_promotion(new_clocks, 
     assert 750 < west.client().ttl("lock") < 900
     wait_equal(west, east)
     wait_ahead(east.client(), 0, 0)
+
+
+@pytest.mark.quiet
+@pytest.mark.parametrize("days", [-3000, 5000])
+def test_a_wrong_clock_at_the_start_shuts_no_member_out(new_clocks, spawn, tmp_path, days):
+    clocks = new_clocks(days * DAY)
+    group = Group(spawn, tmp_path)
+    program = clocks.server_command()
+    group.members[0] = spawn(*group.flags, port=group.ports[0], program=program)
+    group.start_all(order=(1, 2))

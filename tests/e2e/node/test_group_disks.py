@@ -5,6 +5,7 @@ import errno
 import os
 import subprocess
 import time
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 import redis
@@ -100,6 +101,25 @@ def test_writes_continue_when_the_disk_of_the_primary_fills(group, volumes, leav
 
 
 @pytest.mark.long
+def test_a_full_member_refuses_to_save_and_still_stops(group, volumes):
+    full = group.primary()
+    member = group.members[full]
+    client = member.client(socket_timeout=30)
+    client.set("unsaved", os.urandom(MIB))
+
+    def is_refused():
+        volumes[full].fill()
+        with pytest.raises(redis.ResponseError) as error:
+            client.save()
+        return "the disk is full" in str(error.value)
+
+    wait_for("a full disk", is_refused)
+    member.process.terminate()
+    assert member.process.wait(30) == 1
+    assert "but Redis's are outdated" in member.output()
+
+
+@pytest.mark.long
 def test_the_primary_stays_while_no_majority_has_room(group, volumes):
     old = group.primary()
     primary, client = group.members[old], group.members[old].client()
@@ -165,3 +185,71 @@ def test_a_managed_primary_hands_over_and_catches_up(mount, new_cluster, tmp_pat
     standby = cluster.client(old, single_connection_client=True)
     wait_for("the node to catch up", lambda: own_count(standby) == count)
     assert old["pid"] in [node["pid"] for node in cluster.nodes("standby")]
+
+
+def transact_until(clients, is_done):
+    """Runs transactions on all connections at once until `is_done`. None may fail."""
+
+    def run(client):
+        deadline = time.monotonic() + 30
+        count = 0
+        while not is_done():
+            assert time.monotonic() < deadline, "timed out waiting for the switchover"
+            client.pipeline().incr("count").eval("return redis.call('incr', 'n')", 0).execute()
+            count += 1
+            time.sleep(0.01)
+        return count
+
+    with ThreadPoolExecutor() as pool:
+        count = sum(pool.map(run, clients))
+    assert clients[0].pipeline().incr("count").incr("n").execute() == [count + 1] * 2
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("leaving", [0, 16 * MIB], ids=["full", "nearly full"])
+def test_transactions_continue_when_the_disk_of_the_primary_fills(group, volumes, leaving):
+    old = group.primary()
+    full = group.members[old]
+    opened = full.client(single_connection_client=True)
+    opened.execute_command("MULTI")
+
+    volumes[old].fill(leaving)
+    wait_for("a full disk", lambda: "rejecting" in full.output())
+    opened.execute_command("INCR", "early")
+    assert opened.execute_command("EXEC") == [1]
+
+    clients = [member.client() for member in group.members.values()]
+    transact_until(clients, lambda: HANDED_OVER in full.output())
+
+
+@pytest.mark.long
+def test_managed_transactions_continue_when_the_disk_fills(mount, new_cluster, tmp_path):
+    directory = tmp_path / "service"
+    volumes = {node: mount(directory / f"node-{node}/data") for node in (1, 2, 3)}
+    sizes = ["disk_low_mib=64", "disk_ballast_mib=8", "log_segment_bytes=4194304"]
+    sizes += ["store_window_bytes=4194304", "store_backlog_bytes=8388608"]
+    cluster = new_cluster("business", *(f"--set={size}" for size in sizes), directory=directory)
+    old = cluster.primary()["id"]
+    log = directory / f"node-{old}/log/node.log"
+    clients = [cluster.client(), cluster.client(cluster.standby())]
+
+    volumes[old].fill()
+    transact_until(clients, lambda: HANDED_OVER in log.read_text())
+
+
+@pytest.mark.long
+def test_a_member_starts_on_a_full_disk(group, volumes):
+    index = (group.primary() + 1) % 3
+    member = group.members[index]
+    ballast = member.dir / "pontoon/node/start-ballast"
+    wait_for("the ballast", lambda: ballast.exists() and ballast.stat().st_size)
+    member.client().set("key", "value")
+    member.stop()
+
+    volumes[index].fill()
+    member.start().wait_ready()
+    assert member.client().get("key") in ("value", b"value")
+
+    volumes[index].free()
+    group.wait_complete()
+    wait_for("a new ballast", ballast.exists)

@@ -121,6 +121,32 @@ def test_clean_stops_lose_no_job(group, rounds):
 
 
 @pytest.mark.long
+def test_a_stopping_member_serves_one_more_request_after_it_has_withdrawn_the_pops(group):
+    def is_served():
+        primary, standby, _ = by_role(group)
+        worker, recorder = send(standby, "BLPOP", "jobs", 0), send(standby, "GET", "note")
+        recorder.read_response()
+        wait_blocked(primary, 1)
+
+        standby.process.send_signal(signal.SIGTERM)
+        try:
+            assert_closed(worker)
+            recorder.send_command("SET", "note", "popped")
+            assert recorder.read_response() == b"OK"
+        except redis.ConnectionError:
+            return False
+        else:
+            assert_closed(recorder)
+            return True
+        finally:
+            assert standby.process.wait(120) == 0
+            standby.start().wait_ready()
+
+    # On a busy machine, this process can miss the grace period.
+    assert any(is_served() for _ in range(5))
+
+
+@pytest.mark.long
 def test_clean_stops_of_managed_nodes_lose_no_job(new_cluster):
     cluster = new_cluster("premium", "--unrestricted")
     nodes = [cluster.primary(), *cluster.nodes("standby")]
@@ -192,6 +218,7 @@ def test_a_standby_answers_for_itself_whatever_was_sent_before(group):
     wait_for("the save", lambda: client.get("key") and client.info()["rdb_saves"] == 2)
     assert not own_info(primary)["rdb_saves"] and not (primary.dir / "dump.rdb").exists()
     assert b"second" in (standby.dir / "dump.rdb").read_bytes()
+    assert client.get("key") and client.config_get("DIR") == {"DIR": str(standby.dir)}
     assert (client.client_id(), client.client_getname()) == (client_id, "backup")
 
     # INFO does not cost a transaction its watched keys.

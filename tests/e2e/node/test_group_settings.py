@@ -1,6 +1,7 @@
 """A group's settings, users and source belong to the group, and not to one member's files."""
 
 import functools
+import hashlib
 import re
 import shutil
 
@@ -154,6 +155,83 @@ def test_acl_save_and_load_use_the_files_of_all_members(spawn, tmp_path):
     assert rules(group.members[0], password="by command")[0] == ["default", "loaded", "saved"]
     with pytest.raises(redis.AuthenticationError):
         group.members[0].client().get("key")
+
+
+@pytest.mark.long
+def test_acl_save_fails_if_a_running_member_cannot_write_its_file(spawn, tmp_path):
+    files = [tmp_path / name / "users.acl" for name in ("data", "b", "c")]
+    for file in files:
+        file.parent.mkdir()
+        file.touch()
+    group = Group(spawn, tmp_path, "--aclfile", "users.acl")
+    group.start_all()
+    standby = (group.primary() + 1) % 3
+    files[standby].unlink()
+    files[standby].mkdir()
+
+    client = group.members[group.primary()].client()
+    with pytest.raises(redis.ResponseError, match="not every member has saved"):
+        client.acl_save()
+    group.members[standby].terminate()
+    assert client.acl_save()
+
+
+@pytest.mark.long
+def test_a_restored_group_has_the_users_of_its_save(spawn, tmp_path):
+    group = Group(spawn, tmp_path, *user("gone"))
+    group.start_all()
+    client = group.members[0].client()
+    client.set("key", "saved")
+    client.acl_deluser("gone")
+    client.config_set("timeout", 200)
+    client.config_set("requirepass", "by command")
+    assert group.members[0].client(password="by command").save()
+    dump = (group.members[0].dir / "dump.rdb").read_bytes()
+    assert hashlib.sha256(b"by command").hexdigest().encode() not in dump
+
+    def restore(*flags):
+        for member in group.members.values():
+            member.stop()
+            shutil.rmtree(member.dir)
+            member.dir.mkdir()
+        (group.members[1].dir / "dump.rdb").write_bytes(dump)
+        restart_all(group, *flags)
+
+    restore("--slowlog-max-len", 7)
+    for member in group.running():
+        assert rules(member, password="by command") == (["default"], "200", "7")
+        assert member.client(password="by command").get("key") == b"saved"
+        with pytest.raises(redis.AuthenticationError):
+            member.client().get("key")
+
+    group.secret.write_text("another " * 8)
+    restore()
+    group.members[1].wait_for_line("saved with another secret")
+    assert rules(group.members[1]) == (["default", "gone"], "0", "128")
+
+
+@pytest.mark.long
+def test_the_last_member_takes_over_and_does_not_drop_the_password(spawn, tmp_path):
+    group = Group(spawn, tmp_path, *user("gone"))
+    group.flags[3:4] = []
+    for member in [group.start(index) for index in range(2)]:
+        member.wait_ready()
+    client = group.members[0].client()
+    client.set("key", "kept")
+    client.acl_deluser("gone")
+    client.config_set("requirepass", "by command")
+
+    # The restart makes the other member the primary, and its own list still names it.
+    group.flags[2:3] = []
+    last = restart(group, 0)
+    info = last.client(password="by command").info
+    wait_for("one member", lambda: info("pontoon")["members"] == 1)
+    last.terminate()
+
+    refused = spawn(*user("gone"))
+    assert refused.process.wait(60) == 1
+    assert "as they were: user default, user gone." in refused.output()
+    assert spawn("--requirepass", "new").wait_ready().client(password="new").get("key") == b"kept"
 
 
 def test_a_member_refuses_replicaof_in_its_configuration(spawn, tmp_path):

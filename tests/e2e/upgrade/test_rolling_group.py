@@ -108,3 +108,17 @@ def test_the_upgrade_of_a_member_can_be_undone(spawn, tmp_path):
             client = group.start(index).wait_ready().client(socket_timeout=5)
             group.wait_complete()
             assert client.incr("restarts") == 3 * step + index + 1
+
+
+@pytest.mark.long
+def test_a_first_password_applies_in_the_restart_that_upgrades(spawn, tmp_path):
+    group = Group(functools.partial(spawn, program=[release_binary(RELEASE), "server"]), tmp_path)
+    group.start_all()
+    for member in group.running():
+        member.terminate()
+
+    group.spawn = spawn
+    for member in [group.start(index, "--requirepass", "new") for index in range(3)]:
+        assert member.wait_ready().client(password="new").ping()
+        with pytest.raises(redis.AuthenticationError):
+            member.client().get("key")

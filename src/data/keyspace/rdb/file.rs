@@ -14,8 +14,7 @@ use super::payload::Decoded;
 use super::target::Target;
 use super::template::{self, Templates};
 use super::{
-    Dialect, Error, KEY_METADATA, VERSION, Value, ValueRef, auxiliary, crc64, decode, encode, kind,
-    payload,
+    Dialect, Error, KEY_METADATA, Value, ValueRef, auxiliary, crc64, decode, encode, kind,
 };
 use crate::types::Limits;
 
@@ -473,34 +472,6 @@ impl<W: Write> Writer<W> {
     /// Writes function libraries, given as a FUNCTION DUMP payload without its footer.
     pub fn functions(&mut self, parts: &[u8]) -> io::Result<()> {
         self.raw(parts)
-    }
-
-    /// Writes a key whose value is a complete DUMP payload, converting the payload to the file's
-    /// dialect if necessary. Returns a description of any data lost in the conversion.
-    ///
-    /// # Errors
-    /// Fails if the payload is invalid or the output cannot be written.
-    pub fn key_payload(
-        &mut self,
-        db: u32,
-        key: &[u8],
-        payload: &[u8],
-        expire_at: u64,
-        limits: &Limits,
-    ) -> Result<Option<&'static str>, Error> {
-        let (version, body) = payload::strip_footer(payload).ok_or(Error::Checksum)?;
-        // A payload up to version 11 is valid in every dialect, unless it is a stream. A stream's
-        // listpacks can have entry sizes that servers encode differently; see
-        // `listpack::is_ambiguous`.
-        let is_portable = version <= VERSION && body.first() != Some(&kind::STREAM_3);
-        if is_portable || version == self.dialect.version() {
-            self.key_opened(db, key, body, expire_at)?;
-            return Ok(None);
-        }
-
-        let value = payload::read_body(version, body, limits)?.value;
-        value.view().write_to(self, db, key, expire_at, limits)?;
-        Ok(value.view().loss_in(self.dialect))
     }
 
     /// Starts a key of the type `kind`. The caller writes the value with [`Writer::raw`].

@@ -3,9 +3,10 @@
 //!
 //! Invariant: a session that has lost its primary either continues at the next one or is
 //! disconnected. It never gets an error about the failover, because drivers take an error for the
-//! final answer.
+//! final answer. For the same reason, a subscription is never refused for lack of a primary.
 
 mod guests;
+mod subscribers;
 
 use std::future::{Future, poll_fn};
 use std::pin::Pin;
@@ -120,7 +121,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
             return Box::pin(self.forward_to_shard_0()).await;
         }
 
+        let subscribes = need == Need::Primary && self.is_about_to_subscribe();
         let primary = match need {
+            Need::Primary if subscribes => Box::pin(self.hold_subscription()).await,
             Need::ForwardingNode => return self.hand_back(),
             Need::Primary => forward::wait_for_primary(&self.server).await,
             _ => forward::find_primary(&self.server).await,
@@ -141,6 +144,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
             _ if self.has_missed_messages() => return false,
             Primary::At(..) if self.can_hand_back() => return self.hand_back(),
             Primary::At(node, stream) => return self.forward_session(node, stream).await,
+            Primary::None if subscribes => return false,
             // The subscriber may get its messages through another node.
             Primary::None if self.session.needs_primary() && self.server.presence.is_isolated() => {
                 return false;
@@ -336,7 +340,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
         let Some(state_sender) = &self.state_sender else {
             let client = &self.session.client;
             if dismissal(&self.server, client).is_some() && !client.is_http()
-                || presence::dismisses(&self.server, client)
+                || presence::will_dismiss(&self.server, client)
             {
                 // Unread requests would reset the connection, which can discard the last replies.
                 forward::close(&mut self.stream).await;

@@ -21,19 +21,47 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
     pub(super) fn poll_withdrawal(&mut self, cx: &mut Context<'_>) -> Poll<bool> {
         let is_dismissed = presence::dismisses(&self.server, &self.session.client);
         let Some(blocked) = &self.blocked else {
+            if self.router.is_some() && self.withdraw_routed(cx) {
+                return Poll::Ready(true);
+            }
             let closes = is_dismissed && !self.session.closing && self.worker_job.is_none();
             self.session.closing |= closes;
             return Poll::Ready(closes);
         };
 
         // A stopping node ends its input, but still passes the replies on.
-        let is_ending = is_dismissed || self.eof && self.state_sender.is_some();
+        let is_remote = self.state_sender.is_some() || self.session.client.is_routed();
+        let is_ending = is_dismissed || self.eof && is_remote;
         let has_lapsed = self.session.client.lease.has_lapsed.load(Relaxed)
             && blocked.command.spec().has(Flags::WRITE);
         if blocked.is_withdrawn || !(is_ending || has_lapsed) {
             return Poll::Ready(false);
         }
         self.withdraw(is_ending, cx)
+    }
+
+    /// Withdraws a request that is blocked at other shards, if this node or the forwarding one is
+    /// stopping. Returns whether the session has ended.
+    fn withdraw_routed(&mut self, cx: &mut Context<'_>) -> bool {
+        let Some(router) = self.router.as_ref().filter(|router| router.is_blocked()) else {
+            return false;
+        };
+        let is_ending = self.eof && self.state_sender.is_some();
+        if !is_ending && !presence::is_hopeless(&self.server) {
+            return false;
+        }
+
+        if !router.has_procedure() {
+            router.end_input(cx);
+            return false;
+        }
+
+        // A procedure takes nothing while it is blocked, so only earlier replies are still owed.
+        let has_ended = self.replies.ready.is_empty() && !self.flushing;
+        if has_ended {
+            self.session.client.kill();
+        }
+        has_ended
     }
 
     #[cold]
@@ -52,7 +80,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
         };
 
         // A subscriber would miss messages on its way back, without knowing it.
-        let can_return = self.can_hand_back()
+        let can_return = (self.can_hand_back() || client.routed_from.get().is_some())
             && self.can_requeue_blocked()
             && self.session.subscriptions.count() == 0;
         match waiter.unserved().filter(|_| can_return && !is_ending) {
@@ -62,7 +90,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
         Poll::Ready(true)
     }
 
-    /// Returns the session to its node, which resumes the request if it was only paused.
+    /// Returns the session to its node or router, which resumes the request if it was only paused.
     fn return_blocked(&mut self, request: UnservedRequest) {
         let deadline = self.blocked.take().and_then(|blocked| blocked.deadline);
         self.session.client.footprint.blocked.set(0);

@@ -42,6 +42,7 @@ static LOCAL_HANDLERS: LazyLock<Vec<Option<Handler>>> = LazyLock::new(|| by_id(L
 static OTHER_HANDLERS: LazyLock<Vec<Option<Handler>>> = LazyLock::new(|| by_id(OTHER_COMMANDS));
 
 static INFO: LazyLock<CommandId> = LazyLock::new(|| id_of("info"));
+static CONFIG_GET: LazyLock<CommandId> = LazyLock::new(|| id_of("config|get"));
 /// The commands with which drivers set up a connection after the handshake.
 const SETUP_COMMANDS: [&str; 3] = ["select", "client|setinfo", "client|setname"];
 
@@ -149,30 +150,42 @@ pub(crate) fn handler_of(server: &Server, spec: &Spec) -> Option<Handler> {
 
 /// Whether a standby runs this command itself. While the group follows a Redis server, INFO is
 /// forwarded, because only the primary knows the state of that link.
-pub(crate) fn is_local_command(server: &Server, spec: &Spec) -> bool {
-    let is_own_info = || is_info(spec) && server.follow.source().is_none();
-    process_of(server).is_some() && (LOCAL_HANDLERS[spec.id.index()].is_some() || is_own_info())
+pub(crate) fn is_local_command(server: &Server, spec: &Spec, args: Args<'_>) -> bool {
+    let Some(process) = process_of(server) else {
+        return false;
+    };
+    // A backup script asks for `dir` and `dbfilename` to find the file that it has just saved.
+    let describes_host = |name: &&[u8]| process.parameters.keys().any(|own| args::is(name, own));
+
+    LOCAL_HANDLERS[spec.id.index()].is_some()
+        || spec.id == *INFO && server.follow.source().is_none()
+        || spec.id == *CONFIG_GET && args.iter().skip(2).all(describes_host)
 }
 
-pub(crate) fn is_info(spec: &Spec) -> bool {
-    spec.id == *INFO
+/// Whether a local command changes nothing, so that the primary may answer it if need be.
+pub(crate) fn only_reports(spec: &Spec) -> bool {
+    spec.id == *INFO || spec.id == *CONFIG_GET
+}
+
+pub(super) fn sets_up_connection(spec: &Spec) -> bool {
+    SETUP_COMMANDS.map(id_of).contains(&spec.id)
 }
 
 /// Whether `input` only sets up a connection to a member, or concerns the member itself. The
 /// replies show no data, so a primary without a lease need not confirm them with a majority.
 #[cold]
 pub(crate) fn needs_no_majority(server: &Server, session: &Session, input: &[u8]) -> bool {
-    let is_exempt = |spec: &Spec| {
-        is_local_command(server, spec)
+    let is_exempt = |spec: &Spec, args: Args<'_>| {
+        is_local_command(server, spec, args)
             || spec.has_property(Properties::HANDSHAKE)
-            || SETUP_COMMANDS.map(id_of).contains(&spec.id)
+            || sets_up_connection(spec)
     };
     super::is_member(server)
         && forward::all_requests(input, |args| {
             let mut renamed = Vec::new();
             let args = renames::meaning_for(server, session, args[0]).translate(args, &mut renamed);
             // Drivers try commands that only newer servers have, and get an error.
-            table::resolve(args).map_or(true, is_exempt)
+            table::resolve(args).map_or(true, |spec| is_exempt(spec, args))
         })
 }
 
@@ -305,7 +318,7 @@ pub(crate) fn request_reload(exec: &mut Exec<'_>) -> Option<Result<(), CommandEr
     Some(send(exec, Action::Reload))
 }
 
-fn shutdown(exec: &mut Exec<'_>, args: Args<'_>, _: &mut ReplyBuffer) -> Result<(), CommandError> {
+fn parse_shutdown(args: Args<'_>) -> Result<Action, CommandError> {
     let has = |option: &str| args[1..].iter().any(|word| args::is(word, option));
     let options = ["save", "nosave", "now", "force", "abort"];
     let is_option = |word: &&[u8]| options.iter().any(|option| args::is(word, option));
@@ -319,7 +332,21 @@ fn shutdown(exec: &mut Exec<'_>, args: Args<'_>, _: &mut ReplyBuffer) -> Result<
         return Err(CommandError::new("ERR No shutdown in progress."));
     }
 
-    if !has("nosave")
+    Ok(Action::Shutdown {
+        save: (has("save") || has("nosave")).then(|| has("save")),
+        now: has("now"),
+        force: has("force"),
+    })
+}
+
+/// Passes SHUTDOWN to the process for a client that has no session.
+pub(crate) fn request_shutdown(process: &Process, args: Args<'_>) -> Result<(), CommandError> {
+    enqueue(process, Request::internal(parse_shutdown(args)?))
+}
+
+fn shutdown(exec: &mut Exec<'_>, args: Args<'_>, _: &mut ReplyBuffer) -> Result<(), CommandError> {
+    let action = parse_shutdown(args)?;
+    if !args[1..].iter().any(|word| args::is(word, "nosave"))
         && let Some(error) = busy::current_error(exec.server)
     {
         return Err(error);
@@ -330,12 +357,6 @@ fn shutdown(exec: &mut Exec<'_>, args: Args<'_>, _: &mut ReplyBuffer) -> Result<
              send SHUTDOWN on a new connection",
         ));
     }
-
-    let action = Action::Shutdown {
-        save: (has("save") || has("nosave")).then(|| has("save")),
-        now: has("now"),
-        force: has("force"),
-    };
     send(exec, action)
 }
 

@@ -196,6 +196,11 @@ impl Pipe {
         self.is_between_requests() && self.state.consumed == self.sent
     }
 
+    /// Whether every request has been answered, and no transaction is open.
+    fn is_at_rest(&self) -> bool {
+        self.is_fully_answered() && !self.state.session.multi
+    }
+
     /// Whether the primary owes no reply: all that it has not answered is, at most, the start of a
     /// request.
     pub(super) fn awaits_no_reply(&self) -> bool {
@@ -297,10 +302,13 @@ pub async fn forward<C: AsyncRead + AsyncWrite + Unpin>(
     pipe.lock().send(&input);
     drop(input);
 
-    // `presence` wakes all clients when either of these becomes true. A guest may be forwarded to
+    // `presence` wakes all clients when one of these becomes true. A guest may be forwarded to
     // another shard, which does not need this one's primary.
     let is_cut_off = || server.presence.is_isolated() && !client.is_guest.load(Relaxed);
-    let is_dismissed = || presence::dismisses(server, client);
+    let is_stopping = || presence::will_dismiss(server, client);
+    let is_closing = || presence::dismisses(server, client);
+    let is_dismissed = || is_closing() || is_stopping() && pipe.lock().state.blocked;
+    let is_finished = || is_closing() && pipe.lock().is_fully_answered();
 
     let (from, to) = tokio::io::split(socket);
     let reason = {
@@ -309,7 +317,8 @@ pub async fn forward<C: AsyncRead + AsyncWrite + Unpin>(
                 // Frames that have arrived count before a timeout does. Input is read last, because a
                 // write that is sent to a lost primary costs the client its connection.
                 biased;
-                reason = copy_replies(FrameReader::new(reading), to, &pipe) => reason,
+                reason = copy_replies(FrameReader::new(reading), to, &pipe, is_stopping) => reason,
+                () = until(is_finished) => StopReason::Session,
                 () = poll_fn(|cx| {
                     // Drain the inbox, because `receive` registers the waker only when it is empty.
                     while client.receive(cx.waker()).is_some() {}
@@ -401,10 +410,13 @@ async fn copy_requests<C: AsyncRead + AsyncWrite + Unpin>(
     std::future::pending().await
 }
 
+/// Passes the primary's replies to the client. If this node `is_stopping`, the session ends right
+/// behind a reply; see [`presence::drain`].
 async fn copy_replies<C: AsyncRead + AsyncWrite + Unpin>(
     mut from: FrameReader<ReadHalf<&mut Stream>>,
     mut to: WriteHalf<&mut C>,
     pipe: &Mutex<Pipe>,
+    is_stopping: impl Fn() -> bool,
 ) -> StopReason {
     loop {
         let frame = match from.next().await {
@@ -416,6 +428,7 @@ async fn copy_replies<C: AsyncRead + AsyncWrite + Unpin>(
             }
         };
 
+        let may_be_last = is_stopping() && pipe.lock().mid_reply;
         let result = match frame {
             Frame::Data(bytes) => {
                 {
@@ -445,6 +458,9 @@ async fn copy_replies<C: AsyncRead + AsyncWrite + Unpin>(
 
         if let Err(e) = result {
             tracing::warn!(error = %e, "forwarded session closed");
+            return StopReason::Session;
+        }
+        if may_be_last && pipe.lock().is_at_rest() {
             return StopReason::Session;
         }
     }

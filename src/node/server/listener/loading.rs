@@ -7,6 +7,7 @@
 //! certificate and its password again, because a group's users may differ from those of the file.
 
 mod commands;
+mod empty_member;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -16,6 +17,7 @@ use std::time::Duration;
 
 use anyhow::anyhow;
 use bytes::{Buf, BytesMut};
+use parking_lot::Mutex;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpStream, UnixStream};
 use tokio::sync::watch;
@@ -34,6 +36,7 @@ use pontoon_resp::{Parser, Proto, ReplyBuffer};
 use super::unix::{self, UnixClient};
 use super::{Job, Origin, Pool, admit, assign, is_moved, refuse, starts_tls_handshake};
 use crate::dropin::{self, Configuration, Renames};
+use crate::limits::PRIMARY_WAIT_SECONDS_MAX;
 use crate::logins::certificates::{self, Handshake, Mode, Policy};
 use crate::tls_policy::Versions;
 use crate::{Server, Session};
@@ -68,6 +71,8 @@ pub struct Reception {
     allow: Allow,
     policy: Arc<Policy>,
     tls: Option<TlsAcceptor>,
+    /// The server, while it is a member that has neither data nor a primary.
+    empty_member: Mutex<Option<Arc<Server>>>,
 }
 
 /// What a client has set up on its connection.
@@ -85,6 +90,11 @@ pub(super) struct Greeting {
     /// MULTI was refused, and the commands that follow it must not run one by one.
     is_in_transaction: bool,
     is_closing: bool,
+    /// The next request subscribes, so it waits for the server. Drivers would not repeat it after
+    /// an error.
+    is_subscribing: bool,
+    /// That request, and those behind it.
+    held: BytesMut,
 }
 
 /// A connection on its way to the server.
@@ -116,6 +126,7 @@ impl Reception {
             users,
             allow: Allow::default(),
             tls: None,
+            empty_member: Mutex::default(),
         };
         reception.allow = reception.setting("allow-list").parse()?;
 
@@ -145,6 +156,11 @@ impl Reception {
             user: default.map(|user| user.name.to_vec()),
             ..Greeting::default()
         }
+    }
+
+    /// Whether the configuration lets clients in without a password.
+    pub fn is_open(&self) -> bool {
+        self.greeting().user.is_some()
     }
 
     /// Serves a client of a TCP port, until the connection closes or moves to the server.
@@ -257,6 +273,13 @@ impl Reception {
             }
             stream.write_all(&out.take()).await.ok()?;
             stream.flush().await.ok()?;
+
+            if greeting.is_subscribing {
+                greeting.held = input;
+                let timeout = Duration::from_secs(PRIMARY_WAIT_SECONDS_MAX);
+                let pool = tokio::time::timeout(timeout, opened(&mut gate)).await;
+                return pool.ok()?;
+            }
         }
     }
 
@@ -288,6 +311,9 @@ impl Reception {
             {
                 out.error(error.as_str());
             }
+            if greeting.is_subscribing {
+                return;
+            }
             drop(args);
             input.advance(request.consumed);
         }
@@ -312,6 +338,11 @@ impl EarlyClient {
 }
 
 impl Greeting {
+    /// Removes the requests that the server must answer.
+    pub(super) fn take_held(&mut self) -> BytesMut {
+        std::mem::take(&mut self.held)
+    }
+
     /// Sets up a new session in the same way. Returns false if the password is no longer valid.
     pub(super) fn restore(self, server: &Server, session: &mut Session) -> bool {
         if let (Some(name), Some(password)) = (&self.user, &self.password) {

@@ -25,7 +25,7 @@ use crate::jobs::Attempt;
 use crate::locks::Locks;
 use crate::redis_files::RedisFiles;
 use crate::save::Saver;
-use crate::{load, members};
+use crate::{load, members, opening};
 
 /// How often the conversion checks whether the node has replayed its log.
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
@@ -100,6 +100,7 @@ async fn write_files(config: &Arc<Config>, directory: Arc<Directory>) -> anyhow:
         while !server.engine.leading() {
             tokio::time::sleep(POLL_INTERVAL).await;
         }
+        opening::check_users_are_current(&*server.engine.locked().await, config)?;
 
         let recorded = directory.state().earlier_server;
         let saver = Saver {
@@ -107,6 +108,7 @@ async fn write_files(config: &Arc<Config>, directory: Arc<Directory>) -> anyhow:
             files: RedisFiles::of(config),
             earlier_server: recorded.unwrap_or(load::unknown_server(config)),
             directory,
+            key: None,
         };
         let has_aof = config.is_append_only();
         let save = move || saver.save(has_aof, false, &Attempt::default());

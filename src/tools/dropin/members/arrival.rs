@@ -47,7 +47,7 @@ enum Decision {
 /// Opens a member's own directory, after it has asked the other hosts what they have.
 pub(crate) async fn open(
     config: &Config,
-    secret: String,
+    secret: &str,
 ) -> anyhow::Result<(Arc<Directory>, Arc<Network>)> {
     let mut contents = block_in_place(|| Contents::read(config))?;
     let state = contents.state.as_ref();
@@ -58,7 +58,7 @@ pub(crate) async fn open(
         ..Note::default()
     };
     let addresses = state.map(|state| state.addresses.clone());
-    let credentials = network::admin_credentials(&secret)?;
+    let credentials = network::admin_credentials(secret)?;
     let prober = Prober::new(credentials, note, addresses.unwrap_or_default());
     prober.resolve_new(&config.members).await;
 

@@ -2,6 +2,7 @@
 //!
 //! Invariant: a check only logs or stops this server. It never changes any data.
 
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
@@ -192,7 +193,13 @@ pub(super) fn report_missing_primary(
     let present: Vec<_> = present.collect();
     let count = voters(own).count();
     let originals = present.iter().filter(|answer| !answer.is_copy()).count();
-    let advice = || recovery::advice(own.id, voters(own));
+    let better = better_survivor(own, &present);
+    let advice = || match better {
+        Some(host) => recovery::referral(host),
+        None => recovery::advice(own.id, voters(own)),
+    };
+    // New advice must not wait until the old one is due to be repeated.
+    let subject = |cause| format!("{cause} {}", better.map_or("", |host| &host.peer_addr));
 
     if originals > count / 2 || present.len() >= count {
         problems.report("election", || {
@@ -207,7 +214,7 @@ pub(super) fn report_missing_primary(
             )
         });
     } else if let Some(copy) = present.iter().find(|answer| answer.is_copy()) {
-        problems.report("copy", || {
+        problems.report(&subject("copy"), || {
             format!(
                 "there is no primary until all members are back, because the directory of {} is a \
                  copy that may lack acknowledged writes. {}",
@@ -216,9 +223,25 @@ pub(super) fn report_missing_primary(
             )
         });
     } else {
-        problems.report("majority", || {
+        problems.report(&subject("majority"), || {
             let advice = advice();
-            format!("there is no primary until most members are back with their data. {advice}")
+            format!(
+                "there is no primary until most members are back with their data. Check that they \
+                 run, and that their names lead to them. {advice}"
+            )
         });
     }
+}
+
+/// Returns the host with the most complete log, unless that is this one. All of the `present`
+/// voters make the same choice among equal logs.
+fn better_survivor<'a>(own: &StatusReply, present: &[&'a Answer]) -> Option<&'a Host> {
+    let ranked = present.iter().filter_map(|answer| {
+        let id = answer.status.as_ref().ok()?.id;
+        let rank = (answer.note.as_ref()?.last(), !answer.is_copy(), Reverse(id));
+        Some((id, rank, &answer.host))
+    });
+    let (_, own_rank, _) = ranked.clone().find(|(id, ..)| *id == own.id)?;
+    let (_, rank, host) = ranked.max_by_key(|(_, rank, _)| *rank)?;
+    (rank > own_rank).then_some(host)
 }

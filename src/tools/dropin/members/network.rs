@@ -22,7 +22,7 @@ use pontoon_common::input;
 use pontoon_net::names;
 use pontoon_net::tls::Identity;
 use pontoon_net::tls::ca::{self, Authority, Issued};
-use pontoon_net::tls::files::{self, Pair};
+use pontoon_net::tls::files::Pair;
 use pontoon_net::tls::peer::{Credentials, Files};
 use pontoon_net::transport::{BoxFuture, Dial, Handshake, Protocol, Stream, TlsDial};
 use pontoon_raft::group::Group;
@@ -39,13 +39,10 @@ const SECRET_LEN_MIN: usize = 32;
 
 /// The default of a node's longest election timeout.
 const DIAL_TIMEOUT: Duration = Duration::from_millis(400);
-const RENEWAL_INTERVAL: Duration = Duration::from_secs(30 * 24 * 3600);
 
 /// The network of one node.
 pub(crate) struct Network {
     pub(super) prober: Prober,
-    secret: String,
-    node_id: NodeId,
     dial: TlsDial,
     /// Where each node's last connection came from, which finds a node that has moved.
     sources: Mutex<BTreeMap<NodeId, IpAddr>>,
@@ -79,9 +76,7 @@ fn issue_node(secret: &str, id: NodeId) -> anyhow::Result<Files> {
 }
 
 fn open_credentials(issued: Files) -> anyhow::Result<Arc<Credentials>> {
-    let credentials = Credentials::open(CLUSTER_ID, issued)?;
-    files::watch(&credentials, files::POLL_EVERY);
-    Ok(credentials)
+    Ok(Credentials::open(CLUSTER_ID, issued)?)
 }
 
 /// Reads the secret, without the white space around it.
@@ -108,27 +103,31 @@ fn untrusted() -> io::Error {
     io::Error::new(io::ErrorKind::ConnectionReset, text)
 }
 
+/// Keeps a handshake out of the log if the caller has expected another node, as it does for a
+/// moment after this member was emptied. The polls report a wrong secret.
+fn silence_wrong_node(error: io::Error) -> io::Error {
+    if error.to_string().ends_with("alert: BadCertificate") {
+        return io::Error::new(io::ErrorKind::ConnectionReset, error);
+    }
+    error
+}
+
 impl Network {
     pub(super) fn start(
         prober: Prober,
-        secret: String,
+        secret: &str,
         node_id: NodeId,
     ) -> anyhow::Result<Arc<Network>> {
         let dial = TlsDial {
-            credentials: open_credentials(issue_node(&secret, node_id)?)?,
+            credentials: open_credentials(issue_node(secret, node_id)?)?,
             time: DIAL_TIMEOUT,
         };
-        let network = Arc::new(Network {
+        Ok(Arc::new(Network {
             prober,
-            secret,
-            node_id,
             dial,
             sources: Mutex::default(),
             trusted: Mutex::default(),
-        });
-
-        tokio::spawn(network.clone().renew_certificates());
-        Ok(network)
+        }))
     }
 
     /// Adds this member's note to the status of its node.
@@ -161,7 +160,7 @@ impl Network {
     pub(crate) fn admit(self: &Arc<Self>, handshake: Handshake, from: SocketAddr) -> Handshake {
         let network = self.clone();
         Box::pin(async move {
-            let accepted = handshake.await?;
+            let accepted = handshake.await.map_err(silence_wrong_node)?;
             if let Identity::Node(id) = accepted.identity {
                 if !network.trusts(id) {
                     return Err(untrusted());
@@ -194,16 +193,6 @@ impl Network {
     pub(crate) fn credentials(&self) -> Arc<Credentials> {
         self.dial.credentials.clone()
     }
-
-    async fn renew_certificates(self: Arc<Self>) {
-        let secret = &self.secret;
-        loop {
-            tokio::time::sleep(RENEWAL_INTERVAL).await;
-            if let Err(error) = issue_admin(secret).and(issue_node(secret, self.node_id)) {
-                tracing::warn!("cannot renew the certificates in {TLS_DIR}: {error:#}");
-            }
-        }
-    }
 }
 
 impl Dial for Network {
@@ -218,12 +207,20 @@ impl Dial for Network {
         }
 
         // An address that is no longer in use may hang instead of failing.
-        let candidates = self.candidates(target, &recorded).into_iter();
+        let mut candidates = self.candidates(target, &recorded);
+        let is_known = !candidates.is_empty();
+        candidates.retain(|at| !self.prober.is_taken(*at, target));
+        let candidates = candidates.into_iter();
         let attempts = candidates.map(|at| self.dial.dial(target, at.to_string(), protocol));
         let attempts: Vec<_> = attempts.collect();
         Box::pin(async move {
             if attempts.is_empty() {
-                let text = format!("node {target} at {recorded}: its address is not known");
+                let cause = if is_known {
+                    "another node answers there, so that member was emptied or has moved"
+                } else {
+                    "its address is not known"
+                };
+                let text = format!("node {target} at {recorded}: {cause}");
                 return Err(io::Error::new(io::ErrorKind::NotFound, text));
             }
             Ok(select_ok(attempts).await?.0)

@@ -18,7 +18,7 @@ use pontoon_admin_client::grpc;
 use pontoon_common::ids::NodeId;
 use pontoon_net::names;
 use pontoon_net::tls::peer::Credentials;
-use pontoon_proto::{Empty, StatusReply};
+use pontoon_proto::{Empty, NodeRequest, StatusReply};
 use pontoon_raft::status_note::NOTE_KEY;
 
 use super::hosts::Host;
@@ -123,6 +123,14 @@ impl Prober {
         Some((address, book.clients.values().any(|(at, _)| *at == address)))
     }
 
+    /// Whether another node than `id` answers at this address.
+    pub(super) fn is_taken(&self, address: SocketAddr, id: NodeId) -> bool {
+        let book = self.book.lock();
+        let mut nodes = book.nodes.iter();
+        nodes.any(|(other, at)| *other != id && *at == address)
+            && book.clients.values().any(|(at, _)| *at == address)
+    }
+
     /// Whether a node of another group answers at this address.
     pub(super) fn is_stranger(&self, address: SocketAddr) -> bool {
         self.book.lock().strangers.values().any(|at| *at == address)
@@ -149,6 +157,20 @@ impl Prober {
         let mut answers = join_all(hosts.iter().map(|host| self.answer_of(host))).await;
         discard_repeated(&mut answers);
         answers
+    }
+
+    /// Asks the only other voter, which is the primary, to switch over to this node.
+    pub(super) async fn take_over(&self, own: &StatusReply) -> anyhow::Result<()> {
+        let other = own.members.iter().find(|m| m.voter && m.id != own.id);
+        let other = other.context("there is no other voter")?;
+        let switch_over = async {
+            let id = Some(other.id);
+            let client = grpc::connect(&self.credentials, &other.peer_addr, id, PROBE_TIMEOUT);
+            let mut client = client.await?;
+            client.transfer(NodeRequest { id: own.id }).await?;
+            Ok(())
+        };
+        tokio::time::timeout(2 * PROBE_TIMEOUT, switch_over).await?
     }
 
     async fn answer_of(&self, host: &Host) -> Answer {

@@ -13,6 +13,7 @@ use xxhash_rust::xxh3::xxh3_64;
 use pontoon_raft::force_recover::Survivor;
 
 use super::copies;
+use super::hosts::Host;
 use super::network::CLUSTER_ID;
 use crate::directory::{self, Directory};
 use crate::sizing::SEGMENT_BYTES;
@@ -30,6 +31,14 @@ pub(crate) fn advice(node_id: u64, voters: impl IntoIterator<Item = u64>) -> Str
          `pontoon-recover {}`. Writes that had not reached it are then lost, and the others may \
          return only with empty directories",
         token(node_id, voters)
+    )
+}
+
+/// Says that a recovery must start at another member.
+pub(super) fn referral(host: &Host) -> String {
+    format!(
+        "If the missing members' data is gone for good, recover the group from {host}, which has \
+         the most complete log of those that answer. Its log says how"
     )
 }
 

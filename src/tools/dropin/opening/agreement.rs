@@ -19,8 +19,10 @@ use pontoon_server::dropin::{self, Question, Stamp};
 
 use super::MEMBER_INTERVAL;
 use super::exchange::{self, ANSWER_TIMEOUT, AclCommand, Answer, Member, Message, Report};
+use super::saved::Saved;
 use super::values::{self, Changes, DEFAULT_USER, Taken, Values};
 use crate::directory::EarlierServer;
+use crate::redis_files::RedisFiles;
 use crate::save;
 
 /// The entry among the settings that holds the [`Taken`] record.
@@ -45,6 +47,27 @@ pub(super) struct Agreement {
 
 pub(super) fn running_values(core: &EngineState) -> Values {
     Values::of(dropin::stored_configuration(core))
+}
+
+/// What the group last took from the files. A group of release 0.6.0 has no such record.
+pub(super) fn stored_record(core: &EngineState) -> serde_json::Result<Option<Taken>> {
+    let text = dropin::stored_entry(core, TAKEN_ENTRY);
+    text.map(|text| serde_json::from_str(&text)).transpose()
+}
+
+/// Whether clients need no password.
+fn is_open(values: &Values) -> bool {
+    default_user(values).is_none_or(|user| user.no_password && user.enabled)
+}
+
+fn default_user(values: &Values) -> Option<User> {
+    let users = values.clone().into_configuration().users;
+    User::parse(
+        b"default",
+        users.get(&b"default"[..])?,
+        &Operator::default(),
+    )
+    .ok()
 }
 
 fn apply(core: &mut EngineState, changes: &Changes) -> anyhow::Result<()> {
@@ -171,6 +194,7 @@ impl Agreement {
         let answers = join_all(others.iter().map(|other| ask(other.id))).await;
 
         let mut failures = Vec::new();
+        let mut has_refusal = false;
         let mut differing = BTreeSet::new();
         for (other, answer) in others.iter().zip(answers) {
             match answer {
@@ -178,7 +202,10 @@ impl Agreement {
                     differing.extend(own.differences(&values));
                     self.reports.insert(other.id, values);
                 }
-                Err(error) => failures.push(format!("{}: {error:#}", other.announced)),
+                Err(error) => {
+                    has_refusal |= error.to_string() != exchange::NO_ANSWER;
+                    failures.push(format!("{}: {error:#}", other.announced));
+                }
             }
         }
         differing.retain(|name| values::is_user(name));
@@ -203,6 +230,10 @@ impl Agreement {
                 values::list(&differing)
             );
         }
+        ensure!(
+            !has_refusal || command == AclCommand::Load,
+            "not every member has saved its ACL file ({failures})"
+        );
         if !failures.is_empty() {
             tracing::warn!("a member cannot use its ACL file ({failures})");
         }
@@ -281,14 +312,18 @@ impl Agreement {
         let Some(own) = files.last() else {
             return Ok(());
         };
-        let stored = dropin::stored_entry(core, TAKEN_ENTRY);
-        let mut taken = match &stored {
-            Some(text) => serde_json::from_str(text)?,
-            None if is_new => {
-                dropin::apply_configuration(core, &(*own).clone().into_configuration())?;
-                Taken::of(own)
+        let stored = stored_record(core)?;
+        let mut taken = match stored.clone() {
+            Some(taken) => taken,
+            None if is_new => self.start_configuration(core, own)?,
+            None if files.len() >= majority => {
+                let mut taken = Taken::unknown(files);
+                // A password that came with the upgrade must not be taken for the old value.
+                if is_open(&running_values(core)) && !files.iter().any(|file| is_open(file)) {
+                    taken.expect_change(DEFAULT_USER);
+                }
+                taken
             }
-            None if files.len() >= majority => Taken::unknown(files),
             None => return Ok(()),
         };
 
@@ -301,22 +336,38 @@ impl Agreement {
         }
         apply_possible(core, changes)?;
 
-        let text = serde_json::to_string(&taken)?;
-        if stored.as_ref() != Some(&text) {
-            dropin::store_entry(core, TAKEN_ENTRY, &text);
+        if stored.as_ref() != Some(&taken) {
+            dropin::store_entry(core, TAKEN_ENTRY, &serde_json::to_string(&taken)?);
         }
         Ok(())
+    }
+
+    /// Gives a new group the configuration of this member's files. If it starts from a save, it
+    /// gets the saved configuration, with the directives that have changed in the files since then.
+    fn start_configuration(&self, core: &mut EngineState, own: &Values) -> anyhow::Result<Taken> {
+        let rdb = RedisFiles::of(&self.member.config).rdb;
+        let (values, taken) = match self.member.key.read(&rdb) {
+            Some(Ok(Saved { values, mut taken })) => {
+                tracing::info!("the group gets the settings and users in {}", rdb.display());
+                (values.with(&taken.take(&[own], 1)), taken)
+            }
+            Some(Err(error)) => {
+                let name = rdb.display();
+                tracing::warn!("the settings and users in {name} are ignored, because {error}");
+                (own.clone(), Taken::of(own))
+            }
+            None => (own.clone(), Taken::of(own)),
+        };
+        dropin::apply_configuration(core, &values.into_configuration())?;
+        Ok(taken)
     }
 
     /// The changes that make the users those of the ACL file. If that leaves the password to
     /// `requirepass`, the default user stays, because CONFIG SET may have changed the password.
     fn loaded_users(&self, core: &EngineState, file: &Values) -> Changes {
         let password = &self.member.config.password;
-        let users = file.clone().into_configuration().users;
-        let row = users.get(&b"default"[..]);
-        let default = row.map(|row| User::parse(b"default", row, &Operator::default()));
-        let mut default = default.into_iter().flatten();
-        let keeps_default = default.all(|user| user.no_password || user.admits(password));
+        let keeps_default =
+            default_user(file).is_none_or(|user| user.no_password || user.admits(password));
 
         let names = running_values(core).differences(file).into_iter();
         let names = names.filter(|name| values::is_user(name));

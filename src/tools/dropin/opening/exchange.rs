@@ -14,13 +14,15 @@ use pontoon_raft::group::Group;
 use pontoon_server::Server;
 use pontoon_server::dropin::{self, Configuration};
 
-use super::MEMBER_INTERVAL;
 use super::values::Values;
+use super::{MEMBER_INTERVAL, SaveKey};
 use crate::config::{Config, rewrite};
 use crate::directory::EarlierServer;
 
 /// How long a member may take to answer.
 pub(super) const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
+/// The error of a question to a member that is down.
+pub(super) const NO_ANSWER: &str = "it does not answer";
 /// How often a report is repeated to a primary that has not accepted it, after the first attempts.
 const REPORT_RETRY_DELAY: Duration = Duration::from_millis(300);
 const QUICK_ATTEMPTS: u32 = 10;
@@ -63,6 +65,7 @@ pub(super) struct Member {
     pub config: Arc<Config>,
     pub server: Arc<Server>,
     pub group: Arc<Group>,
+    pub key: Arc<SaveKey>,
     /// What this member's files said when they were last read.
     pub values: Mutex<Values>,
     /// The server whose files this member has adopted.
@@ -79,10 +82,7 @@ pub(super) async fn ask(
 ) -> anyhow::Result<Values> {
     let asked = dropin::ask_member(server, node_id, serde_json::to_vec(message)?);
     let answer = tokio::time::timeout(timeout, asked).await;
-    let answer = answer
-        .ok()
-        .and_then(Result::ok)
-        .context("it does not answer")?;
+    let answer = answer.ok().and_then(Result::ok).context(NO_ANSWER)?;
     match serde_json::from_slice(&answer)? {
         Answer::Done(values) => Ok(values),
         Answer::Failed(reason) => Err(anyhow!(reason)),

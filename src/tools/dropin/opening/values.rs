@@ -117,6 +117,16 @@ impl Taken {
         }
     }
 
+    /// Makes the first value on which a majority agrees count as new.
+    pub(super) fn expect_change(&mut self, name: &str) {
+        self.undecided.remove(name);
+    }
+
+    /// Whether a file still has the value that was taken for a directive.
+    pub(super) fn is_unchanged_in(&self, file: &Values, name: &str) -> bool {
+        self.hashes.get(name) == file.0.get(name).map(hash).as_ref()
+    }
+
     /// Records the values on which a majority agrees, and returns those that are new.
     pub(super) fn take(&mut self, files: &[&Values], majority: usize) -> Changes {
         let in_files = files.iter().flat_map(|file| file.0.keys());

@@ -289,7 +289,7 @@ fn numbers_have_the_meaning_of_the_files_family() {
 }
 
 #[test]
-fn payloads_are_converted_to_the_dialect_of_a_file() {
+fn values_are_converted_to_the_dialect_of_a_file() {
     let limits = Limits::default();
     let values = [expiring_hash(), Value::Stream(released_stream())];
     for (dialect, header, losses) in [
@@ -300,8 +300,9 @@ fn payloads_are_converted_to_the_dialect_of_a_file() {
     ] {
         for (value, is_lossy) in values.iter().zip(losses) {
             let mut writer = Writer::with_dialect(Vec::new(), dialect, &[]).unwrap();
-            let dumped = payload::encode(value.view(), &limits);
-            let loss = writer.key_payload(0, b"k", &dumped, 0, &limits).unwrap();
+            let view = value.view();
+            view.write_to(&mut writer, 0, b"k", 0, &limits).unwrap();
+            let loss = view.loss_in(dialect);
             let file = writer.finish().unwrap();
             assert!(file.starts_with(header.as_bytes()));
 

@@ -2,7 +2,7 @@
 
 use pontoon_engine::command::acl::{self, User};
 use pontoon_engine::command::args::{self, is};
-use pontoon_engine::command::table::{self, Flags, Spec};
+use pontoon_engine::command::table::{self, Flags, Properties, Spec};
 use pontoon_engine::command::{Args, CommandError};
 use pontoon_login::token;
 use pontoon_resp::ReplyBuffer;
@@ -45,11 +45,19 @@ impl Reception {
         }
         self.authorize(greeting, spec, args)?;
 
+        if spec.has_property(Properties::SUBSCRIBES) && !greeting.is_in_transaction {
+            greeting.is_subscribing = true;
+            return Ok(());
+        }
+
         match (command, spec.name()) {
             ("hello", _) => return self.hello(greeting, args, out),
             ("info", _) => {
                 out.verbatim(*b"txt", self.info(&args[1..]).as_bytes());
                 return Ok(());
+            }
+            ("shutdown" | "lastsave", _) | ("config", "get") if !greeting.is_in_transaction => {
+                return self.answer_as_empty_member(greeting, command, args, out);
             }
             ("auth", _) => self.auth(greeting, args)?,
             ("select", _) => greeting.db = self.database(args[1])?,
@@ -218,7 +226,11 @@ impl Reception {
             ("Replication", replication),
             ("Cluster", "cluster_enabled:0".into()),
         ];
-        let shown = sections.into_iter().filter(|(title, _)| is_wanted(title));
+        let own = self.empty_member_info().map(|fields| ("Pontoon", fields));
+        let shown = sections
+            .into_iter()
+            .chain(own)
+            .filter(|(title, _)| is_wanted(title));
         let shown = shown.map(|(title, fields)| format!("# {title}\r\n{fields}\r\n"));
         shown.collect::<Vec<_>>().join("\r\n")
     }
