@@ -1,7 +1,7 @@
 """Measures shards: their capacity, transactions across them, cluster clients, and moves.
 
     tests/e2e/run --shard-bench capacity transactions sidekiq --before BINARY     (five minutes)
-    tests/e2e/run --shard-bench clients cpu moves
+    tests/e2e/run --shard-bench order clients cpu moves
 
 PONTOON_BIN is only the server. The load comes from valkey-benchmark, over TLS.
 Each figure is the median of pairs of runs, which alternate on an otherwise idle machine.
@@ -411,6 +411,30 @@ def sidekiq() -> None:
         assert max(three.own_keys()) == 1, "the transactions did not cross shards"
 
 
+def order() -> None:
+    """What the setting `ordered-writes` costs plain clients at the service URI."""
+    key = "key:__rand_int__"
+    loads = {
+        "SET in pipelines of 16": (16, ["SET", key, "value"]),
+        "the same on 100 keys": (16, ["-r", "100", "SET", key, "value"]),
+        "MSET of ten keys": (1, ["MSET", *[key, "value"] * 10]),
+        "MGET of ten keys": (1, ["MGET", *[key] * 10]),
+    }
+
+    def per_second(service: Sharded, setting: str, pipeline: int, words: list[str]) -> float:
+        service.client().config_set("ordered-writes", setting)
+        flags = [*load_generator(service), "-c", OPTIONS.connections, "-P", pipeline]
+        flags += ["-n", 10_000 * pipeline, "--csv", *words]
+        done = subprocess.run(list(map(str, flags)), capture_output=True, text=True, check=True)
+        return float(done.stdout.splitlines()[-1].split(",")[1].strip('"'))
+
+    with running(3) as service:
+        service.wait_spread()
+        for name, load in loads.items():
+            runs = [functools.partial(per_second, service, on, *load) for on in ("yes", "no")]
+            compare(f"{name} per second, ordered / not ordered", *runs)
+
+
 def local_requests(before: str) -> None:
     """Compares two builds on requests that are not routed."""
     now = harness.BIN
@@ -435,7 +459,8 @@ def local_requests(before: str) -> None:
 
 
 def main() -> None:
-    parts = {part.__name__: part for part in (capacity, transactions, sidekiq, clients, cpu, moves)}
+    functions = capacity, transactions, sidekiq, order, clients, cpu, moves
+    parts = {part.__name__: part for part in functions}
     parser = argparse.ArgumentParser(
         description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
     )

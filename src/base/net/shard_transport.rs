@@ -23,6 +23,8 @@ pub struct Incoming {
     pub stream: Stream,
     /// The cluster in that certificate. The receiver must check that it is one of its shards.
     pub cluster_id: String,
+    /// The node in that certificate.
+    pub node_id: u64,
     pub addr: SocketAddr,
 }
 
@@ -72,11 +74,12 @@ async fn accept(
         return transport::admit(&credentials, start).await;
     }
 
-    let (stream, cluster_id) = credentials.accept_shard(start).await?;
+    let (stream, cluster_id, node_id) = credentials.accept_shard(start).await?;
     let stream = Box::new(Metered::new(stream));
     shards(Incoming {
         stream,
         cluster_id,
+        node_id,
         addr,
     })?;
     Err(io::Error::other(TakenOver))

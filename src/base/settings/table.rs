@@ -75,11 +75,11 @@ pub const SETTINGS: &[Setting] = &[
     Setting {
         name: "ordered-writes",
         kind: Bool,
-        default: "no",
+        default: "yes",
         group: DURABILITY,
         label: "Ordered writes across shards",
-        about: "Run the writes of a pipeline in order even if they go to different shards; each \
-                change of shard then waits for the earlier writes",
+        about: "Keep the writes of a pipeline in order, and commands such as MSET atomic, even if \
+                their keys are on different shards; turning this off is faster",
         ..PONTOON
     },
     Setting {

@@ -417,6 +417,13 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
         }
     }
 
+    /// Starts with requests that were read before the connection reached the server.
+    pub(crate) fn with_input(mut self, input: BytesMut) -> Self {
+        self.bytes_received = input.len() as u64;
+        self.input = input;
+        self
+    }
+
     /// Replies to the next request with an error, because the primary could not be reached in time.
     ///
     /// As in Redis, MULTI itself never fails, since the commands pipelined behind it would then run

@@ -342,6 +342,7 @@ impl Request<'_> {
         self.check_admission(flags, queues)?;
         if let Some(shards) = server.live.shards() {
             self.check_other_shards(shards, queues)?;
+            self.await_export(flags, queues)?;
         }
         self.await_token(queues)?;
         if queues {
@@ -470,7 +471,7 @@ impl Request<'_> {
     /// Refuses what a full disk, min-replicas-to-write, REPLICAOF or a standby region does not allow.
     #[inline]
     fn check_writable(&mut self, flags: Flags) -> Result<(), Stop> {
-        let space = self.server.disk.for_commands();
+        let space = self.disk_space();
         self.await_disk_space(space, flags)?;
         refuse_with(check_disk_space(space, flags))?;
         refuse_with(dropin::check_files(self.server, self.spec, flags))?;

@@ -148,7 +148,7 @@ impl RuntimeConfig {
             busy_after_ms: AtomicU64::new(5000),
             debug_in_scripts: AtomicBool::new(false),
             run_id: hex::encode(id),
-            ordered_writes: AtomicBool::new(false),
+            ordered_writes: AtomicBool::new(true),
             acl_log_len_max: AtomicUsize::new(128),
             http: AtomicBool::new(false),
             sentinel: AtomicBool::new(false),
@@ -184,7 +184,8 @@ impl RuntimeConfig {
         self.shards.get().filter(|shards| shards.listed() > 1)
     }
 
-    /// Whether a pipeline's writes run in order even if they go to different shards.
+    /// Whether a pipeline's writes run in order, and MSET and its relatives atomically, even if
+    /// their keys are on different shards.
     #[inline]
     pub(crate) fn orders_writes(&self) -> bool {
         self.ordered_writes.load(Relaxed)

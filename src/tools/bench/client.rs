@@ -48,11 +48,10 @@ pub(crate) fn tls_config(ca: &Path) -> anyhow::Result<Arc<ClientConfig>> {
     provider
         .cipher_suites
         .retain(|s| s.suite() == rustls::CipherSuite::TLS13_AES_128_GCM_SHA256);
-    let config = ClientConfig::builder_with_provider(Arc::new(provider))
-        .with_protocol_versions(&[&rustls::version::TLS13])?
-        .with_root_certificates(tls::files::roots(ca)?)
-        .with_no_client_auth();
-    Ok(Arc::new(config))
+    let builder = ClientConfig::builder_with_provider(Arc::new(provider))
+        .with_protocol_versions(&[&rustls::version::TLS13])?;
+    let builder = tls::files::roots(ca)?.configure(builder);
+    Ok(Arc::new(builder.with_no_client_auth()))
 }
 
 /// Encodes a request.

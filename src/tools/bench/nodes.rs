@@ -128,6 +128,8 @@ impl Nodes {
         let ids: Vec<u64> = (1..=layout.nodes).collect();
         certs::complete(dir, CLUSTER_ID, &ids, &[], certs::Renew::Ending)?;
 
+        pontoon_common::data_dir::make_new(&dir.join("data-1"))?;
+
         let mut members = Vec::new();
         for id in ids {
             let target = Target {

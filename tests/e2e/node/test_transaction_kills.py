@@ -10,6 +10,7 @@ import pytest
 
 from bank import Bank, Transaction, check_order
 from harness import wait_for
+from records import RECORD_CLIENTS, Records
 from shards import UNDER_LOAD, Sharded
 
 pytestmark = [pytest.mark.chaos, pytest.mark.heavy]
@@ -36,10 +37,11 @@ def assert_intact(service, bank, record_property):
 def test_the_primary_of_each_shard_is_killed(launch, record_property):
     service = launch(Sharded, "business", 2, UNDER_LOAD)
     service.wait_spread()
-    with Bank(service) as bank:
+    with Bank(service) as bank, Records(service, RECORD_CLIENTS, pause=0.02) as records:
         bank.wait_for_commits()
         for shard in service.shards:
             kill_primary(shard, bank)
+            records.wait_for_rounds(3)
     assert_intact(service, bank, record_property)
 
 

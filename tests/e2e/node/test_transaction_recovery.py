@@ -146,7 +146,7 @@ def test_archives_that_end_at_different_times_tear_no_transaction(launch, backup
     assert increment(serving(fork)) == [2, 2]
 
     service.stop()
-    in_place = ["restore", "--in-place", service.dir]
+    in_place = ["restore", "--in-place", service.dir, "--archive-only"]
     assert "those are incomplete" in backup(*in_place, "--shard", 1).stderr
     backup(*in_place)
     service.start()

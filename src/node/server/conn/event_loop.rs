@@ -252,11 +252,13 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
         let is_copying = self.session.replication.rdb_only && self.blocked.is_some();
         let has_quit = self.session.closing && !is_copying;
 
+        // A forwarding node that has ended its input still reads, so its request is withdrawn.
+        let router = self
+            .router
+            .as_deref()
+            .filter(|_| self.state_sender.is_none());
         let is_blocked = self.blocked.as_ref().is_some_and(|b| !b.is_withdrawn)
-            || self
-                .router
-                .as_deref()
-                .is_some_and(Router::has_only_blocking);
+            || router.is_some_and(Router::has_only_blocking);
         let left_while_blocked = self.eof && is_blocked;
         if (has_quit || has_left) && self.has_sent_all() || left_while_blocked {
             return Break(CLOSED);

@@ -290,6 +290,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
             && let Some(target) = requests.target()
             && router.forward(
                 &mut self.session,
+                &self.replies,
                 target,
                 turn.consumed..turn.consumed + requests.len(),
             )
@@ -318,7 +319,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
             if let Some(router) = &mut self.router
                 && !requests
                     .target()
-                    .is_some_and(|target| router.is_independent(target))
+                    .is_some_and(|target| router.is_independent(target, &self.replies))
                 && (router.must_wait(core, &self.session, &self.replies, &args)
                     || router.holds_ping(&self.session, &args))
             {

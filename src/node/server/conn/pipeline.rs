@@ -9,6 +9,7 @@
 
 use std::ops::Range;
 
+use bytes::Bytes;
 use smallvec::SmallVec;
 
 use pontoon_keyspace::Keyspace;
@@ -199,6 +200,16 @@ impl Pipeline {
     pub(super) fn targets(&self) -> impl Iterator<Item = (Target, usize)> {
         let pairs = self.targets.iter().zip(&self.requests);
         pairs.map_while(|(target, request)| Some(((*target)?, request.len)))
+    }
+
+    /// Returns the arguments of each request as slices of `bytes`, which starts with the first one.
+    /// Take only requests that have a target, and that `bytes` contains.
+    pub(super) fn shared_words(&self, mut bytes: Bytes) -> impl Iterator<Item = Vec<Bytes>> {
+        self.requests.iter().map(move |request| {
+            let own = bytes.split_to(request.len);
+            let spans = &self.spans[request.spans.clone()];
+            spans.iter().map(|span| own.slice(span.range())).collect()
+        })
     }
 
     /// Returns the target of the current request.

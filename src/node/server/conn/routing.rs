@@ -7,6 +7,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::task::Context;
 use std::time::{Duration, Instant};
 
+use bytes::Bytes;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
 
 use pontoon_engine::EngineState;
@@ -43,18 +44,31 @@ pub(super) fn route(
 }
 
 impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
-    /// If all parsed requests are for other shards, forwards them in a turn without the engine's
-    /// lock. Returns whether it has forwarded any.
+    /// If the parsed requests start with a batch, or are all for other shards, passes them to the
+    /// router in a turn without the engine's lock. Returns whether it has passed any.
     #[inline]
     pub(super) fn forward_all(&mut self, requests: &mut Pipeline, cx: &mut Context<'_>) -> bool {
-        let Some(router) = self.router.as_mut().filter(|_| requests.are_all_remote) else {
+        let Some(router) = &mut self.router else {
             return false;
         };
+        let batch = router.find_batch(&self.session, requests.targets());
+        if batch.is_none() && !requests.are_all_remote {
+            return false;
+        }
 
         self.replies.begin_turn();
         let mut consumed = 0;
-        for (target, len) in requests.targets() {
-            if !router.forward(&mut self.session, target, consumed..consumed + len) {
+        if let Some((count, len)) = batch {
+            let bytes = Bytes::copy_from_slice(&self.input[..len]);
+            let writes = requests.targets().map(|(target, _)| target);
+            let writes = writes.zip(requests.shared_words(bytes)).take(count);
+            router.queue_batch(&mut self.session, writes, len);
+            self.replies.mark_routed();
+            consumed = len;
+        }
+        for (target, len) in requests.targets().filter(|_| batch.is_none()) {
+            let range = consumed..consumed + len;
+            if !router.forward(&mut self.session, &self.replies, target, range) {
                 break;
             }
             self.replies.mark_routed();
@@ -77,7 +91,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
     pub(super) fn prepare_router(&mut self, core: &EngineState) {
         if let Some(router) = &mut self.router {
             router.review_map(core);
-        } else if self.server.live.orders_writes()
+        } else if self.server.live.shards().is_some()
+            && self.server.live.orders_writes()
             && !self.session.client.is_routed()
             && !self.session.client.operator
             && !shards::speaks_cluster(&self.server, &self.session)
@@ -192,6 +207,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
     pub(super) fn answer_ping(&mut self) -> bool {
         let shards = self.server.live.shards();
         let shards = shards.filter(|_| shards::is_ping(&self.input));
+        let shards = shards.inspect(|shards| shards.note_ping(&self.session.client));
         let Some(term) = shards.and_then(|shards| shards.repeat_answer(&self.server.engine)) else {
             return false;
         };

@@ -195,11 +195,12 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
             let Some(target) = target else {
                 return false;
             };
-            if router.forward(&mut self.session, target, at..at + requests.len()) {
+            let range = at..at + requests.len();
+            if router.forward(&mut self.session, &self.replies, target, range) {
                 self.replies.mark_routed();
                 return true;
             }
-            if !router.is_independent(target) {
+            if !router.is_independent(target, &self.replies) {
                 return false;
             }
         }

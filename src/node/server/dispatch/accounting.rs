@@ -30,13 +30,14 @@ impl Share {
         if session.client.operator && shards::is_request(session, args) {
             return Share::Internal;
         }
-        if !session.client.is_routed() || session.execution.is_nested {
+        if !session.client.is_routed() {
             return Share::Call;
         }
 
         let is_first = || server.live.shards().is_none_or(|shards| shards.number == 0);
         match spec.routing {
             Routing::Split(_) if session.attempts.is_further_part => Share::Keys,
+            _ if session.execution.is_nested => Share::Call,
             Routing::AllShards(_) if !is_first() => Share::Duplicate,
             Routing::AllShards(_) | Routing::Scan => Share::Call,
             _ if spec.has_keys() || spec.control == Control::Exec => Share::Call,

@@ -1,20 +1,25 @@
 //! Decides where a request runs in a group of drop-in servers, in which each member answers for
 //! its own process and files.
 //!
-//! Invariant: a command that saves or stops never acts on another member than its client's. Only
-//! inside a transaction, which runs at the primary as a whole, does BGSAVE concern the primary.
+//! Invariant: a command that saves or stops never acts on another member than its client's. A
+//! transaction runs at the primary as a whole, so only the primary's own clients can queue one.
 
 use pontoon_engine::Role;
 use pontoon_engine::command::CommandError;
 use pontoon_engine::command::table::Properties;
 
 use super::{DispatchResult, Request, Stop};
-use crate::dropin;
+use crate::dropin::{self, waiting};
 use crate::forward::NO_PRIMARY;
 
 const CANNOT_RETURN: CommandError = CommandError::new(
     "ERR a standby has forwarded this connection to the primary; to reach the standby itself, \
      send this command on a new connection",
+);
+
+const CANNOT_QUEUE: CommandError = CommandError::new(
+    "ERR this member is a standby, whose transactions run at the primary; to reach the standby \
+     itself, send this command outside MULTI",
 );
 
 impl Request<'_> {
@@ -23,19 +28,38 @@ impl Request<'_> {
     pub(super) fn route_at_member(&self, is_primary: bool, queues: bool) -> Result<(), Stop> {
         if self.session.login.is_admin {
             Ok(())
+        } else if waiting::restricts(self.server, self.session) {
+            self.route_while_waiting()
         } else if !is_primary {
             self.route_at_other_member(queues)
-        } else if !queues && self.session.client.lease.node.get().is_some() {
-            self.route_forwarded()
+        } else if self.session.client.lease.node.get().is_some() {
+            self.route_forwarded(queues)
         } else {
             Ok(())
         }
     }
 
+    /// Stops the requests that a member cannot serve before it has found its group.
+    #[cold]
+    fn route_while_waiting(&self) -> Result<(), Stop> {
+        if waiting::allows(self.server, self.spec, self.args) {
+            Ok(())
+        } else if self.spec.has_property(Properties::SUBSCRIBES) {
+            Err(Stop::Retry(DispatchResult::NeedsPrimary))
+        } else {
+            Err(CommandError::LOADING.into())
+        }
+    }
+
     /// At the primary, returns a forwarded session to its member if the request concerns that.
-    fn route_forwarded(&self) -> Result<(), Stop> {
-        if !dropin::is_local_command(self.server, self.spec) {
+    fn route_forwarded(&self, queues: bool) -> Result<(), Stop> {
+        if !dropin::is_local_command(self.server, self.spec, self.args) {
             return Ok(());
+        }
+
+        let only_reports = dropin::only_reports(self.spec);
+        if queues {
+            return only_reports.then_some(()).ok_or(CANNOT_QUEUE.into());
         }
 
         let session = &self.session;
@@ -44,11 +68,10 @@ impl Request<'_> {
             && !session.is_pinned()
             && !session.needs_primary();
         // The return would make the EXEC after a WATCH fail, which INFO is not worth.
-        let is_info = dropin::is_info(self.spec);
-        if can_return && !(is_info && session.is_watching()) {
+        if can_return && !(only_reports && session.is_watching()) {
             return Err(Stop::Retry(DispatchResult::NeedsForwardingNode));
         }
-        if is_info {
+        if only_reports {
             return Ok(());
         }
         Err(CANNOT_RETURN.into())
@@ -62,7 +85,7 @@ impl Request<'_> {
             return Err(CommandError::new(NO_PRIMARY).into());
         }
 
-        let is_own = dropin::is_local_command(self.server, self.spec);
+        let is_own = dropin::is_local_command(self.server, self.spec, self.args);
         let forwards = if self.core.role == Role::Loading {
             !is_own && !is_isolated && !self.spec.has_property(Properties::HANDSHAKE)
         } else {

@@ -157,6 +157,17 @@ impl Request<'_> {
         }
     }
 
+    /// Delays a client's write until this shard has started its checkpoint for an export.
+    #[inline]
+    pub(super) fn await_export(&self, flags: Flags, queues: bool) -> Result<(), Stop> {
+        let writes = !queues && flags.intersects(Flags::WRITE.union(Flags::MAY_REPLICATE));
+        if writes && self.server.replicas.holds.delays_writes() {
+            let until = Instant::now().into_std() + RETRY_INTERVAL;
+            return postpone(Delay::Slot, Some(until));
+        }
+        Ok(())
+    }
+
     fn check_step(&mut self, step: &Step<'_>, keys: &KeySet) -> Result<(), Stop> {
         if self.core.ks.system.cluster_version() < version::TRANSACTIONS {
             return Err(wire::TOO_OLD.into());
@@ -192,7 +203,7 @@ impl Request<'_> {
         };
 
         // An export waits for the intents of the other shards, so those must not wait for it.
-        let is_exporting = self.server.replicas.holds.delays_transactions();
+        let is_exporting = self.server.replicas.holds.delays_writes();
         if is_exporting && decides_for_others(step) {
             return Err(LOCKED.into());
         }

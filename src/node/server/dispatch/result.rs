@@ -84,7 +84,7 @@ pub enum Delay {
     DiskSpace,
     /// A tiered service has to move values between memory and disk first.
     Tiering(Readiness),
-    /// The request's slot is being moved, or this shard lacks the current slot map.
+    /// The request's slot is being moved, this shard lacks the current map, or an export starts.
     Slot,
     /// Scripts are being fetched from other shards, or messages delivered to them.
     ShardExchange,

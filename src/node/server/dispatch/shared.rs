@@ -54,7 +54,8 @@ pub(crate) fn admits(server: &Server, session: &Session) -> bool {
         && session.subscriptions.count() == 0
         && !(session.tracking.on || session.monitor || session.replication.is_replica)
         && !(session.attempts.is_repeated || session.attempts.is_further_part)
-        && !(session.closing || session.client.is_shard.load(Relaxed));
+        && !(session.closing || session.client.is_shard.load(Relaxed))
+        && !crate::dropin::waiting::restricts(server, session);
 
     is_ordinary && !server.monitors.is_active() && server.live.sleep_deadline().is_none()
 }

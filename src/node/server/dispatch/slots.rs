@@ -452,6 +452,7 @@ impl Request<'_> {
     /// Decides who sends a plain client's request to other shards.
     fn choose_route(&self, own: &Ownership, reach: Reach) -> DispatchResult {
         let Request { spec, args, .. } = *self;
+        let is_strict = self.server.live.orders_writes();
         let needs_coordinator = match (spec.control, reach) {
             (Control::Watch, _) => {
                 return DispatchResult::NeedsProcedure(coordinator::watch::start);
@@ -464,7 +465,7 @@ impl Request<'_> {
             (_, Reach::Several) if region::is_standby(self.core) && spec.has(Flags::READONLY) => {
                 true
             }
-            (_, Reach::Several) if Split::of(spec, args.len()).is_none() => {
+            (_, Reach::Several) if is_strict || Split::of(spec, args.len()).is_none() => {
                 single(self.slots().into_iter().map(|slot| own.map.owner(slot))).is_err()
             }
             _ => reach == Reach::Unnamed,

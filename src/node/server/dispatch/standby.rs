@@ -10,14 +10,21 @@ use pontoon_engine::region::visibility;
 use pontoon_engine::{Role, indexes};
 use pontoon_resp::slot;
 
-use super::{DispatchResult, Request, Stop};
+use super::{DispatchResult, Request, Stop, refuse_with};
 use crate::{Server, Session, dropin};
 
 impl Request<'_> {
     /// Succeeds if the command can run now on this node, which is not the primary.
     pub(super) fn route_at_standby(&mut self) -> Result<(), Stop> {
-        if self.core.role == Role::Loading || dropin::is_local_command(self.server, self.spec) {
+        if self.core.role == Role::Loading
+            || dropin::is_local_command(self.server, self.spec, self.args)
+        {
             return Ok(());
+        }
+        if dropin::waiting::restricts(self.server, self.session) {
+            // Most clients give up after WRONGPASS, although the group may know these credentials.
+            let is_refused = self.is_failed_login()?;
+            return refuse_with(is_refused.then_some(CommandError::LOADING));
         }
         if self.spec.has_property(Properties::LOCAL) {
             return self.route_local_command();

@@ -25,10 +25,26 @@ const BUSY_RETRY_INTERVAL: Duration = Duration::from_millis(2);
 const READ_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// How soon a write that waits for disk space is tried again.
 const DISK_RETRY_INTERVAL: Duration = Duration::from_millis(50);
+/// The largest queue of a transaction that may still finish on a disk that has just filled up.
+const FINISHING_TRANSACTION_BYTES_MAX: usize = 256 * 1024;
 
 type NamedKeys<'a> = SmallVec<[NamedKey<'a>; 4]>;
 
 impl Request<'_> {
+    /// The state of the disk that applies to this request.
+    ///
+    /// A switchover loses the queue of an open transaction. So before one, MULTI waits, and a
+    /// transaction that is already open may use the space that is reserved for accepted writes.
+    #[inline]
+    pub(super) fn disk_space(&self) -> Space {
+        let space = self.server.disk.for_commands();
+        let is_small = |multi: &Multi| multi.bytes <= FINISHING_TRANSACTION_BYTES_MAX;
+        let may_finish = space != Space::Ok
+            && self.session.multi.as_ref().is_some_and(is_small)
+            && self.server.engine.pause.has_successor_with_room();
+        if may_finish { Space::Ok } else { space }
+    }
+
     /// Postpones a request that may add data for a while, if `space` is low but may soon suffice.
     #[inline]
     pub(super) fn await_disk_space(&mut self, space: Space, flags: Flags) -> Result<(), Stop> {
@@ -45,6 +61,7 @@ impl Request<'_> {
         if flags.intersects(Flags::DENYOOM)
             || is_script && flags.intersects(Flags::MAY_REPLICATE)
             || awaits_switchover && space == Space::Full && flags.intersects(Flags::WRITE)
+            || awaits_switchover && self.spec.control == Control::Multi
         {
             return postpone(Delay::DiskSpace, Some(after(DISK_RETRY_INTERVAL)));
         }

@@ -64,7 +64,10 @@ impl Request<'_> {
 
         let users = &self.core.users;
         if !tokens::is_token(self.server, users, name, secret) {
-            return Ok(users.login(name, secret).is_none());
+            // AUTH without a user name is refused if the default user has no password.
+            let has_no_name = self.args.len() == 2;
+            let user = users.login(name, secret);
+            return Ok(user.is_none_or(|user| has_no_name && user.no_password));
         }
         let outcome = tokens::outcome(self.session, users, name, secret);
         Ok(outcome.is_some_and(|outcome| outcome.is_err()))

@@ -213,7 +213,9 @@ impl<'a, 'b> Caller<'a, 'b> {
             if follows && spec.has(Flags::WRITE) {
                 return Err(CommandError::READONLY);
             }
+            // New scripts wait for a switchover from a full disk, so this one was accepted before.
             if let Some(error) = dispatch::check_disk_space(server.disk.for_commands(), spec.flags)
+                && !server.engine.pause.has_successor_with_room()
             {
                 return Err(error);
             }

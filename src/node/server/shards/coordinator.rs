@@ -3,11 +3,12 @@
 //! The node of the client's connection is the *coordinator*. It takes the `request`, gives each
 //! command a `placement`, and commits all as one `transaction`. A command that needs keys of
 //! several shards at once runs by `borrowing` their values. A `script` sends each of its commands
-//! to its keys, also to those that are `undeclared`.
+//! to its keys, also to those that are `undeclared`. A `batch` commits pipelined writes together.
 //!
 //! Invariants: the coordinator has no state that recovery needs. A request that is refused has
 //! changed nothing, and one whose outcome is unknown closes the connection.
 
+pub(super) mod batch;
 mod borrowing;
 mod history;
 mod placement;
@@ -47,6 +48,9 @@ const RETRY_TIME_MAX: Duration = Duration::from_secs(10);
 const PAUSE_MS_MAX: u64 = 50;
 /// How long a coordinator sends only the steps of release 0.5.0 after it has met such a shard.
 const OUTDATED_INTERVAL: Duration = Duration::from_secs(5);
+/// A request with this many keys runs on all its shards before it prepares any. A prepared part
+/// waits only two seconds for the others.
+const LARGE_REQUEST_KEYS: usize = 4096;
 
 const CONFLICT: CommandError = CommandError::new(
     "TRYAGAIN other transactions have kept the keys locked for 10 seconds; nothing was changed",
@@ -259,7 +263,13 @@ async fn run_across(
     }
 
     let watches_own_keys = !request.watch.keys.is_empty();
+    let key_counts = request
+        .commands
+        .iter()
+        .map(|command| command.positions.len());
+    let is_large = key_counts.sum::<usize>() >= LARGE_REQUEST_KEYS;
     let locks_first = watches_own_keys
+        || is_large
         || transaction.history.stale_attempts > 0
         || request.is_multi() && request.may_read_time();
     if locks_first || placements.iter().any(Placement::takes_steps) {
@@ -271,6 +281,11 @@ async fn run_across(
     }
     if watches_own_keys {
         watch::check_own(transaction.caller, &request.watch).await?;
+    }
+
+    if let ([Placement::Split(_)], false) = (&placements[..], request.is_multi()) {
+        let first_key = request.commands[0].keys().next();
+        transaction.counting_shard = first_key.map(|(key, _)| transaction.owner(key));
     }
 
     let mut answers = Vec::new();
@@ -285,6 +300,9 @@ async fn run_across(
         let reply = script::run(transaction, command, anchor, scripts).await?;
         answers.push(Answer::Known(reply));
         scripts += 1;
+    }
+    if is_large {
+        transaction.flush().await?;
     }
     transaction.commit(request.may_write()).await?;
 

@@ -2,12 +2,14 @@
 //!
 //! A node pings the primary of each shard that it uses. When an answer is late, it also asks that
 //! shard's standbys until one has been promoted, because a hung primary closes no connection.
+//! The pings that a primary receives renew the leases of their senders' routed sessions.
 //!
 //! Invariants:
 //! - A primary with a lease answers without the engine's lock, so a slow script or CLIENT PAUSE is
 //!   not an outage.
 //! - The time for which this node itself was paused does not count against another shard.
 
+use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::pin::pin;
 use std::sync::Arc;
@@ -18,7 +20,7 @@ use std::time::Duration;
 use futures_util::FutureExt;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use pontoon_engine::{Engine, EngineState};
 use pontoon_net::shard_directory::SHARDS_MAX;
@@ -27,6 +29,7 @@ use pontoon_resp::put_request;
 
 use super::Shards;
 use super::link::{Link, PRIMARY_WAIT, Standbys};
+use crate::clients::Client;
 
 const PING_INTERVAL: Duration = Duration::from_millis(200);
 /// How late an answer may be before the search for another primary starts.
@@ -39,6 +42,8 @@ const FORMER_PRIMARY_TIMEOUT: Duration = Duration::from_millis(500);
 const HUNG_PRIMARY_TIMEOUT: Duration = Duration::from_millis(150);
 /// The unit in which the wait for an answer is counted.
 const TICK: Duration = Duration::from_millis(100);
+/// How long a node's last ping is remembered after its lease has lapsed.
+const PING_RETENTION: Duration = Duration::from_secs(60);
 /// More terms than a Raft group ever has.
 const TERMS_PER_GROUP: u64 = 1 << 40;
 
@@ -47,6 +52,8 @@ pub(super) struct State {
     peers: [Peer; SHARDS_MAX as usize],
     /// The engine's era and the Raft term when this node last answered a ping under the lock.
     last_answer: Mutex<Option<(u64, u64)>>,
+    /// When each node last pinged this one, by its shard and id.
+    last_pings: Mutex<BTreeMap<(u16, u64), Instant>>,
 }
 
 /// What this node knows about the primary of one shard.
@@ -147,6 +154,22 @@ impl Shards {
     /// Whether this node, as a primary, has failed to find the primary of shard `number`.
     pub(crate) fn is_down(&self, number: u16) -> bool {
         self.peer(number).is_down()
+    }
+
+    /// Records that the node at the other end of a shard session is running.
+    pub(crate) fn note_ping(&self, client: &Client) {
+        if let Some(node) = client.lease.router.get() {
+            let mut pings = self.liveness.last_pings.lock();
+            pings.insert(*node, Instant::now());
+        }
+    }
+
+    /// The nodes, by shard and id, that have stopped pinging this one at least `lease` ago.
+    pub(crate) fn silent_routers(&self, lease: Duration) -> Vec<(u16, u64)> {
+        let mut pings = self.liveness.last_pings.lock();
+        pings.retain(|_, at| at.elapsed() < lease + PING_RETENTION);
+        let silent = pings.iter().filter(|(_, at)| at.elapsed() >= lease);
+        silent.map(|(node, _)| *node).collect()
     }
 
     /// Returns the Raft term with which this primary answers a ping.

@@ -132,7 +132,10 @@ fn serve_shard(
 
     let is_holder = shards.number == rules::HOLDER;
     match request {
-        ShardRequest::Ping => out.int(shards.answer_ping(exec.core) as i64),
+        ShardRequest::Ping => {
+            shards.note_ping(&exec.session.client);
+            out.int(shards.answer_ping(exec.core) as i64);
+        }
         ShardRequest::Script { sha } => super::scripts::write(exec, sha, out),
         ShardRequest::Status => out.bulk(&json(&status::of(&shards, exec))),
         ShardRequest::Publish(messages) => return publish(exec, &messages),

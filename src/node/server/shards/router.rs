@@ -2,11 +2,12 @@
 //!
 //! A connection runs the requests for its own shard as usual. Its router sends the others to
 //! *routed sessions* on the shards that own their slots (`sessions`, `upstream`, `links`). Those
-//! are ordinary sessions, with the client's user and options. A request takes one of three paths:
+//! are ordinary sessions, with the client's user and options. A request takes one of four paths:
 //!
 //! - Most are passed on unchanged (`forwarding`).
 //! - Others are divided into parts whose replies are merged (`plan`, `merge`).
 //! - One that needs several steps is answered by a `procedure`.
+//! - Consecutive writes that often change their shard run together, as a `batch`.
 //!
 //! A routed session is tied to one version of the slot map. Once its shard has another, it declines
 //! all further requests, and the router sends them again, one at a time, by the new map.
@@ -18,6 +19,7 @@
 //! - A write that may have run is never sent again. The client's connection is closed instead.
 //! - A session leaves this node only after the shards have committed the writes that it has seen.
 
+mod batch;
 mod cork;
 mod forwarding;
 mod links;
@@ -144,9 +146,9 @@ pub(crate) struct Router {
     /// No request may run until the pending ones are answered.
     must_drain: bool,
     /// No request may run until all earlier ones are answered, including the local ones.
-    awaits_writes: bool,
-    /// One bit for each shard of the last write, if writes are ordered.
-    last_written: u16,
+    awaits_replies: bool,
+    /// What the requests have used since the client last had none without an answer.
+    unanswered: order::Access,
     /// A pending request has a part for this shard, which no local request may overtake.
     has_own_part: bool,
     /// The shard of the pending requests that may publish messages.
@@ -186,8 +188,8 @@ impl Router {
             cork: Cork::default(),
             tracking: tracking::State::default(),
             must_drain: false,
-            awaits_writes: false,
-            last_written: 0,
+            awaits_replies: false,
+            unanswered: order::Access::default(),
             has_own_part: false,
             publisher: None,
             may_forward: false,
@@ -206,6 +208,15 @@ impl Router {
                 Work::Procedure(running) => running.is_blocked(),
                 _ => request.is_blocking,
             })
+    }
+
+    /// Makes the shard at which the oldest request is blocked either answer or withdraw it.
+    pub(crate) fn end_input(&self, cx: &mut Context<'_>) {
+        let mut sessions = self.sessions.lock();
+        let upstreams = sessions.upstreams.iter_mut();
+        for upstream in upstreams.filter(|upstream| upstream.owes_parts()) {
+            upstream.end_input(cx);
+        }
     }
 
     /// Whether the newest request is a blocking one. No other runs until it is answered.
@@ -277,7 +288,8 @@ impl Router {
             (len, Work::Procedure(self.new_procedure(client, create)))
         } else {
             let may_publish = self.shards.may_publish(core, session, spec, args);
-            let planned = self.send_plan(Plan::of(session, spec, args), may_publish);
+            let may_split = !self.server.live.orders_writes();
+            let planned = self.send_plan(Plan::of(session, spec, args, may_split), may_publish);
             (planned.bytes(), Work::Planned(planned))
         };
 
@@ -402,7 +414,7 @@ impl Router {
             has_replies = true;
         }
 
-        self.awaits_writes &= replies.has_held();
+        self.awaits_replies &= replies.has_held();
         self.poll_upstreams(session, cx);
         has_replies
     }

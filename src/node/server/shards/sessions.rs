@@ -123,8 +123,8 @@ pub fn receiver(server: &Arc<Server>, pool: Pool) -> shard_transport::Receiver {
 fn accept(server: Arc<Server>, incoming: Incoming) -> io::Result<Job> {
     let cluster_id = &incoming.cluster_id;
     let shards = server.live.shards();
-    let shards = shards.filter(|shards| shards.directory().number_of(cluster_id).is_some());
-    let shards = shards.ok_or_else(|| {
+    let origin = shards.and_then(|shards| shards.directory().number_of(cluster_id));
+    let (shards, origin) = shards.zip(origin).ok_or_else(|| {
         io::Error::other(format!(
             "cluster {cluster_id} is not in this node's list of shards"
         ))
@@ -135,7 +135,7 @@ fn accept(server: Arc<Server>, incoming: Incoming) -> io::Result<Job> {
     Ok(Job::Task(Box::pin(async move {
         let task = tokio::task::spawn_local(async move {
             let sockets = Registration::open();
-            sockets.scope(serve(server, incoming)).await;
+            sockets.scope(serve(server, origin, incoming)).await;
             sockets.close().await;
         });
         let _ = task.await;
@@ -143,9 +143,12 @@ fn accept(server: Arc<Server>, incoming: Incoming) -> io::Result<Job> {
     })))
 }
 
-async fn serve(server: Arc<Server>, incoming: Incoming) {
+async fn serve(server: Arc<Server>, origin: u16, incoming: Incoming) {
     let Incoming {
-        mut stream, addr, ..
+        mut stream,
+        addr,
+        node_id,
+        ..
     } = incoming;
     if !listener::is_moved(stream.rehome()) {
         return;
@@ -159,6 +162,7 @@ async fn serve(server: Arc<Server>, incoming: Incoming) {
         return tracing::warn!(%addr, "shard session refused: too many sessions");
     };
     client.about.lock().name = "shard".into();
+    let _ = client.lease.router.set((origin, node_id));
     let mut session = Session::new(client.clone());
     session.login.authenticated = true;
 

@@ -105,7 +105,7 @@ pub(crate) fn late_refusal(
 fn is_atomic(session: &Session, spec: &Spec) -> bool {
     match (spec.control, spec.routing) {
         (Control::Exec, _) => true,
-        (Control::Watch, _) | (_, Routing::Split(_)) => false,
+        (Control::Watch, _) => false,
         (_, Routing::FirstExisting | Routing::EachStream) if spec.has(Flags::BLOCKING) => false,
         _ => session.multi.is_none(),
     }

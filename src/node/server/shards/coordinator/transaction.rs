@@ -32,6 +32,8 @@ use crate::shards::router::{Call, Caller, Failure, RoutedSession};
 /// little longer with each attempt.
 const ORDERED_WAIT_MS: u64 = 10_000;
 const UNORDERED_WAIT_MS: u64 = 50;
+/// How long the steps of a batch wait for locks, which they take in no order.
+const BATCH_WAIT_MS: u64 = 10;
 /// The attempts that may choose their deciding shard against the order.
 const UNORDERED_ATTEMPTS_MAX: u64 = 3;
 /// After this many stale attempts, a script keeps its time whichever keys it finds.
@@ -101,6 +103,10 @@ pub(super) struct Transaction<'a> {
     has_changes: bool,
     /// The shard with the last script's messages. It decides, so that they precede the reply.
     pub script_shard: Option<u16>,
+    /// Set for a batch. That need not succeed, so it prepares all other shards at once.
+    pub batch_decider: Option<u16>,
+    /// The only shard whose statistics count the request, if it is one divided command.
+    pub counting_shard: Option<u16>,
 }
 
 impl<'a> Transaction<'a> {
@@ -126,6 +132,8 @@ impl<'a> Transaction<'a> {
             received_bytes: 0,
             has_changes: false,
             script_shard: None,
+            batch_decider: None,
+            counting_shard: None,
         }
     }
 
@@ -251,7 +259,8 @@ impl<'a> Transaction<'a> {
 
     /// Runs the remaining operations, and makes all take effect.
     pub(super) async fn commit(&mut self, may_write: bool) -> Result<(), Interruption> {
-        let decider = self.script_shard.unwrap_or_else(|| self.choose_decider());
+        let chosen = self.script_shard.or(self.batch_decider);
+        let decider = chosen.unwrap_or_else(|| self.choose_decider());
         let keyless = std::mem::take(&mut self.keyless);
         self.part(decider).queued.extend(keyless);
         let others = self.shards_where(|part| part.session.shard != decider);
@@ -358,13 +367,17 @@ impl<'a> Transaction<'a> {
         shards: &[u16],
         decider: Option<u16>,
     ) -> Result<Vec<Receipt>, Interruption> {
+        for shard in self.parts.keys() {
+            self.caller.check_available(*shard)?;
+        }
+
         let mut receipts = Vec::new();
         let mut concurrent = Vec::new();
         for shard in shards {
             let is_first = !self.part(*shard).has_started;
             let then = decider.map_or(Then::Hold, |decider| Then::Prepare { decider });
             let sent = self.send_step(*shard, then)?;
-            if is_first {
+            if is_first && self.batch_decider.is_none() {
                 receipts.push(self.receive(sent).await?);
             } else {
                 concurrent.push(sent);
@@ -379,7 +392,9 @@ impl<'a> Transaction<'a> {
 
     fn send_step(&mut self, shard: u16, then: Then) -> Result<Sent, Interruption> {
         let is_in_order = self.parts.range(shard..).all(|(_, part)| !part.has_started);
-        let wait_ms = if is_in_order && !self.is_running_script {
+        let wait_ms = if self.batch_decider.is_some() {
+            BATCH_WAIT_MS
+        } else if is_in_order && !self.is_running_script {
             ORDERED_WAIT_MS
         } else {
             (UNORDERED_WAIT_MS * (self.history.conflicts + 1)).min(ORDERED_WAIT_MS)
@@ -413,7 +428,12 @@ impl<'a> Transaction<'a> {
             then,
             clock,
         };
-        let call = self.send(shard, &Request::Step(step))?;
+        let words = Request::Step(step).encode()?;
+        let call = if self.counting_shard.is_some_and(|other| other != shard) {
+            self.part(shard).session.send_further_part(&words)
+        } else {
+            self.part(shard).session.send(&words)
+        };
         let ids = queued.iter().map(|op| op.id).collect();
         Ok(Sent {
             call,

@@ -30,6 +30,7 @@ use super::import::NOT_IMPORTING;
 use super::room::{self, NoRoom, Plan};
 use super::snapshot::Snapshot;
 use crate::Server;
+use crate::clock_correction::catch_up_for_move;
 use crate::shards::link::Link;
 use crate::shards::link::PRIMARY_WAIT;
 use crate::shards::maps::{self, lock_primary, refusal};
@@ -50,9 +51,6 @@ const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
 const DRAIN_TRIES_MAX: usize = 30;
 /// How long the target may take to delete the leftovers of an earlier move.
 const BEGIN_TIMEOUT: Duration = Duration::from_secs(600);
-/// How long a move waits for the target to be archived. It then goes on, as moves need no
-/// controller.
-const ARCHIVE_TIMEOUT: Duration = Duration::from_secs(600);
 /// The largest difference between the two shards' clocks.
 const SKEW_MAX_MS: u64 = 250;
 /// The most keys that one slice of the verification looks at.
@@ -83,6 +81,7 @@ pub(super) async fn run(
     own: &Ownership,
     next: Move,
 ) -> anyhow::Result<()> {
+    catch_up_for_move(server, &mut *lock_primary(&server.engine, era).await?);
     let mut link = shards.open_link(next.target).await?;
     if next.target != rules::HOLDER {
         link.require(ShardRequest::SyncRules).await?;
@@ -342,14 +341,8 @@ impl<'a> Attempt<'a> {
 
     /// Keeps the target current until its archive has the keys. It can then be restored alone.
     async fn await_archive(&mut self) -> anyhow::Result<()> {
-        let deadline = Instant::now() + ARCHIVE_TIMEOUT;
         let epoch = self.filter.map.epoch;
         while self.filter.map.awaits_archive && self.shards.moves.archived.load(Relaxed) != epoch {
-            if Instant::now() >= deadline {
-                tracing::warn!("moving slots whose keys the target has not archived");
-                break;
-            }
-
             self.set_stage(Stage::AwaitingArchive);
             self.send_round().await?;
             self.refill_credit();

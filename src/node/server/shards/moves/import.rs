@@ -22,6 +22,7 @@ use pontoon_net::shard_requests::{Request, ShardRequest};
 use pontoon_resp::{ReplyBuffer, slot};
 
 use super::backlog::{CODE_TABLES, Kind};
+use crate::clock_correction::catch_up_for_move;
 use crate::dispatch::Exec;
 use crate::shards::{Shards, requests};
 use crate::{Server, Session};
@@ -91,6 +92,7 @@ pub(in crate::shards) fn begin(
         delete_code(exec)?;
     }
 
+    catch_up_for_move(exec.server, exec.core);
     shards.moves.imports.fetch_add(1, Relaxed);
     shard::set_hidden(exec.core, Hidden::default())?;
     set_phase(shards, exec, &own, Phase::Importing)?;

@@ -27,7 +27,7 @@ use crate::shards::speaks_cluster;
 /// The command and the slot of a request that can take the fast path.
 #[derive(Clone, Copy)]
 pub(crate) struct Target {
-    spec: &'static Spec,
+    pub(super) spec: &'static Spec,
     pub slot: u16,
 }
 
@@ -78,8 +78,7 @@ impl Router {
         let live = &self.server.live;
         let is_simple = command::handler_of(spec).is_some()
             && matches!(spec.routing, Routing::Slot | Routing::Split(_))
-            && !spec.has(Flags::BLOCKING.union(Flags::PUBSUB))
-            && (spec.has(Flags::READONLY) || !live.orders_writes());
+            && !spec.has(Flags::BLOCKING.union(Flags::PUBSUB));
 
         // The owner would refuse these too, but the client looks for them in this node's ACL LOG.
         // Only `pontoon server`, which has no shards, limits users to databases.
@@ -115,6 +114,7 @@ impl Router {
     pub(crate) fn forward(
         &mut self,
         session: &mut Session,
+        replies: &PendingReplies,
         target: Target,
         range: Range<usize>,
     ) -> bool {
@@ -125,6 +125,7 @@ impl Router {
             || self.is_draining()
             || self.is_full()
             || self.shards.peer(shard).is_unavailable()
+            || !self.admit_target(target, replies)
         {
             return false;
         }

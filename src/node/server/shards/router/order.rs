@@ -3,10 +3,8 @@
 //! Invariants:
 //! - The requests for one slot run in the client's order.
 //! - The pending requests that may publish messages are all on one shard.
-//! - With `ordered-writes`, a write starts only after the client's earlier writes on other shards
-//!   have been acknowledged.
-
-use smallvec::SmallVec;
+//! - With `ordered-writes`, the unanswered requests are all on one shard, unless all only read. A
+//!   `batch` of writes counts as one request.
 
 use pontoon_common::fault_injection;
 use pontoon_engine::EngineState;
@@ -24,10 +22,26 @@ use crate::shards::scripts::each_command;
 const PENDING_MAX: usize = 1024;
 const PENDING_BYTES_MAX: usize = 1 << 20;
 
+/// The shards that some requests use, as one bit each, and whether any of them may write.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Access {
+    shards: u16,
+    writes: bool,
+}
+
+impl Access {
+    fn join(self, other: Access) -> Access {
+        Access {
+            shards: self.shards | other.shards,
+            writes: self.writes || other.writes,
+        }
+    }
+}
+
 impl Router {
     #[inline]
     pub(crate) fn is_draining(&self) -> bool {
-        self.must_drain || self.awaits_writes
+        self.must_drain || self.awaits_replies
     }
 
     #[inline]
@@ -37,9 +51,42 @@ impl Router {
 
     /// Whether a request is a local one that [`Router::must_wait`] need not examine.
     #[inline]
-    pub(crate) fn is_independent(&self, target: Target) -> bool {
+    pub(crate) fn is_independent(&mut self, target: Target, replies: &PendingReplies) -> bool {
         let cannot_overtake = self.pending.is_empty() || self.may_forward && !self.has_own_part;
-        cannot_overtake && self.is_local(target) && !self.is_draining()
+        cannot_overtake
+            && self.is_local(target)
+            && !self.is_draining()
+            && self.admit_target(target, replies)
+    }
+
+    /// Like [`Router::admit`], for a request that can take the fast path.
+    #[inline]
+    pub(super) fn admit_target(&mut self, target: Target, replies: &PendingReplies) -> bool {
+        let access = Access {
+            shards: 1 << self.map.owner(target.slot),
+            writes: !target.spec.has(Flags::READONLY),
+        };
+        self.admit(access, replies)
+    }
+
+    /// Counts a request among the unanswered ones, unless it could overtake one of those.
+    #[inline]
+    fn admit(&mut self, access: Access, replies: &PendingReplies) -> bool {
+        if !replies.has_held() || self.unanswered.shards == 0 {
+            self.unanswered = access;
+            return true;
+        }
+
+        let all = self.unanswered.join(access);
+        let is_admitted = !all.writes
+            || all.shards.is_power_of_two()
+            || access.shards == 0
+            || !self.server.live.orders_writes()
+            || fault_injection::is("router-reorders");
+        if is_admitted {
+            self.unanswered = all;
+        }
+        is_admitted
     }
 
     /// Whether the client's next request must wait. If so, the router is draining until it may run.
@@ -57,16 +104,9 @@ impl Router {
             return true;
         }
 
-        if self.server.live.orders_writes()
-            && let shards @ 1.. = self.written_shards(session, spec, args)
-        {
-            let stays_on_one_shard = shards == self.last_written && shards.is_power_of_two();
-            self.awaits_writes = replies.has_held() && !stays_on_one_shard;
-            if !self.awaits_writes {
-                self.last_written = shards;
-            }
-        }
-        self.awaits_writes
+        let access = self.access_of_request(session, spec, args);
+        self.awaits_replies = !self.admit(access, replies);
+        self.awaits_replies
     }
 
     fn must_drain(
@@ -112,26 +152,27 @@ impl Router {
         self.must_drain
     }
 
-    /// Returns one bit for each shard that a request may write to.
-    fn written_shards(&self, session: &Session, spec: &Spec, args: Args<'_>) -> u16 {
-        match &session.multi {
-            None => self.written_by_command(spec, args),
-            Some(_) if spec.control != Control::Exec => 0,
-            Some(multi) => multi.queue.iter().fold(0, |shards, command| {
-                let args: SmallVec<[&[u8]; 16]> = command.iter().map(|arg| &arg[..]).collect();
-                let spec = table::resolve(&args);
-                shards | spec.map_or(0, |spec| self.written_by_command(spec, &args))
-            }),
+    fn access_of_request(&self, session: &Session, spec: &Spec, args: Args<'_>) -> Access {
+        let mut access = Access::default();
+        if session.multi.is_none() || spec.control == Control::Exec {
+            each_command(session, spec, args, |spec, args| {
+                access = access.join(self.access_of_command(spec, args));
+            });
         }
+        access
     }
 
-    fn written_by_command(&self, spec: &Spec, args: Args<'_>) -> u16 {
+    fn access_of_command(&self, spec: &Spec, args: Args<'_>) -> Access {
         let may_write = Flags::WRITE.union(Flags::NO_MANDATORY_KEYS);
-        if !spec.has(may_write) || spec.has(Flags::READONLY) {
-            return 0;
-        }
+        let writes = spec.has(may_write) && !spec.has(Flags::READONLY);
 
+        // A script without keys can use any.
+        let is_unbounded = spec.has(may_write) || spec.spans_all_shards();
+        let without_keys = if is_unbounded { u16::MAX } else { 0 };
         let bits = slots::of_keys(spec, args).map(|slot| 1_u16 << self.map.owner(slot));
-        bits.reduce(|shards, bit| shards | bit).unwrap_or(u16::MAX)
+        Access {
+            shards: bits.reduce(|all, bit| all | bit).unwrap_or(without_keys),
+            writes,
+        }
     }
 }

@@ -115,7 +115,8 @@ impl Part {
 
 impl Plan {
     /// Plans a request. For EXEC, takes the transaction from the `session`, which watches no key.
-    pub(super) fn of(session: &mut Session, spec: &Spec, args: Args<'_>) -> Plan {
+    /// Unless it `may_split` the request, a shard that no longer has all its keys refers it back.
+    pub(super) fn of(session: &mut Session, spec: &Spec, args: Args<'_>, may_split: bool) -> Plan {
         let is_repeatable = spec.has(Flags::READONLY) && !spec.has(Flags::BLOCKING);
         let mut request =
             Vec::with_capacity(16 + args.iter().map(|arg| 16 + arg.len()).sum::<usize>());
@@ -133,7 +134,10 @@ impl Plan {
 
         let slots = slots::of_request(session, spec, args);
         let has_several = slots.iter().any(|slot| *slot != slots[0]);
-        if has_several && let Some(split) = Split::of(spec, args.len()) {
+        if may_split
+            && has_several
+            && let Some(split) = Split::of(spec, args.len())
+        {
             return Plan::Split {
                 args: blocking::own(args),
                 split,

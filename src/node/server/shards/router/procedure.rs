@@ -26,6 +26,7 @@ use pontoon_resp::{Proto, put_request};
 use super::sessions::Sessions;
 use super::{RETRY_INTERVAL, RETRY_TIME_MAX, Router, merge, unavailable};
 use crate::clients::Client;
+use crate::dispatch::FURTHER_PART;
 use crate::shards::Shards;
 use crate::{Server, Session};
 
@@ -97,6 +98,19 @@ impl Caller {
     /// The database that the client had selected when the procedure started.
     pub(crate) fn db(&self) -> u32 {
         self.sessions.lock().db
+    }
+
+    /// Fails if `shard` is known to have no primary, so that no request waits for it.
+    pub(crate) fn check_available(&self, shard: u16) -> Result<(), Failure> {
+        if self.shards.peer(shard).is_unavailable() {
+            return Err(Failure::Unavailable(shard));
+        }
+        Ok(())
+    }
+
+    /// Records that a batch has met locked keys.
+    pub(crate) fn note_conflict(&self) {
+        self.sessions.lock().conflict_at = Some(Instant::now());
     }
 
     /// Changes the client's database when the procedure ends.
@@ -175,7 +189,16 @@ pub(crate) struct RoutedSession {
 impl RoutedSession {
     /// Queues a command, which is sent whether or not the call is awaited.
     pub(crate) fn send<W: AsRef<[u8]>>(&self, words: &[W]) -> Call {
-        let mut request = Vec::new();
+        self.send_after(b"", words)
+    }
+
+    /// Like [`RoutedSession::send`], for keys of a command that another shard counts.
+    pub(crate) fn send_further_part<W: AsRef<[u8]>>(&self, words: &[W]) -> Call {
+        self.send_after(FURTHER_PART, words)
+    }
+
+    fn send_after<W: AsRef<[u8]>>(&self, prefix: &[u8], words: &[W]) -> Call {
+        let mut request = prefix.to_vec();
         put_request(&mut request, words);
 
         let (sender, reply) = oneshot::channel();

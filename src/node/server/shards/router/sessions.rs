@@ -6,6 +6,8 @@
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
+use tokio::time::Instant;
+
 use pontoon_engine::command::tracking::Options;
 use pontoon_keyspace::shard::SlotMap;
 use pontoon_resp::Proto;
@@ -19,6 +21,7 @@ use crate::{Server, Session, forward};
 pub(super) struct Sessions {
     server: Arc<Server>,
     shards: Arc<Shards>,
+    node_id: u64,
     pub map: Arc<SlotMap>,
     /// The first message of a new session.
     opening: Vec<u8>,
@@ -29,13 +32,17 @@ pub(super) struct Sessions {
     /// The client's writes may be acknowledged before their commit.
     pub is_async: bool,
     pub upstreams: Vec<Upstream>,
+    /// When a batch of the client has last met locked keys.
+    pub conflict_at: Option<Instant>,
 }
 
 impl Sessions {
     pub(super) fn new(server: Arc<Server>, shards: Arc<Shards>, map: Arc<SlotMap>) -> Sessions {
+        let node_id = server.view.borrow().node_id;
         Sessions {
             server,
             shards,
+            node_id,
             map,
             opening: Vec::new(),
             proto: Proto::Resp2,
@@ -43,6 +50,7 @@ impl Sessions {
             db: 0,
             is_async: false,
             upstreams: Vec::new(),
+            conflict_at: None,
         }
     }
 
@@ -113,7 +121,7 @@ impl Sessions {
             proto,
             tracking,
             db,
-            self.shards.number,
+            (self.shards.number, self.node_id),
             self.map.version,
         )
     }

@@ -102,6 +102,8 @@ pub(super) struct Upstream {
     /// `None` for a session on this node.
     route: Option<Arc<Route>>,
     has_shut_down: bool,
+    /// The session is shut down without waiting for its answers.
+    is_ending: bool,
     /// The router waits for the answer to the oldest part.
     is_awaited: bool,
     output: BytesMut,
@@ -147,6 +149,7 @@ impl Upstream {
             transport,
             route: None,
             has_shut_down: false,
+            is_ending: false,
             is_awaited: false,
             output: BytesMut::from(opening),
             input: BytesMut::new(),
@@ -421,6 +424,13 @@ impl Upstream {
         Poll::Ready(())
     }
 
+    /// Shuts the session down behind the queued requests. Their answers can still be read.
+    pub(super) fn end_input(&mut self, cx: &mut Context<'_>) {
+        self.is_current = false;
+        self.is_ending = true;
+        self.write(cx);
+    }
+
     /// Writes as much as the shard takes. A failure shows when its last replies have been read.
     pub(super) fn write(&mut self, cx: &mut Context<'_>) {
         let Transport::Open(stream) = &mut self.transport else {
@@ -435,7 +445,8 @@ impl Upstream {
             shrink_if_empty(&mut self.output);
         }
 
-        if !self.is_current && self.answered == self.sent && !self.has_shut_down {
+        let is_done = self.is_ending || !self.is_current && self.answered == self.sent;
+        if is_done && !self.has_shut_down {
             self.has_shut_down = Pin::new(stream).poll_shutdown(cx).is_ready();
         }
     }
