@@ -155,13 +155,13 @@ impl Exports {
     }
 
     /// Starts sending a file that is ready. Calls `on_start` with its length before any of it is
-    /// sent, and `on_failure` if it is cut off.
+    /// sent, and `on_end` when all of it is sent or it is cut off.
     pub async fn download(
         &self,
         service: &str,
         id: &str,
         on_start: impl FnOnce(u64),
-        on_failure: impl FnOnce(anyhow::Error) + Send + 'static,
+        on_end: impl FnOnce(anyhow::Result<()>) + Send + 'static,
     ) -> Result<Download, Error> {
         let len = self.poll(service, id).await?.bytes.ok_or_else(|| {
             Error::Conflict("the export is still being prepared; try again in a moment".into())
@@ -178,9 +178,7 @@ impl Exports {
             let sent = file.send(&client).await;
             // The export has counted toward the limits until now.
             drop(export);
-            if let Err(error) = sent {
-                on_failure(error);
-            }
+            on_end(sent);
         });
 
         let chunks = stream::try_unfold((queue, len), |(mut queue, remaining)| async move {

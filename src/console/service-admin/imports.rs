@@ -18,23 +18,22 @@ use tokio::io::{AsyncBufRead, AsyncBufReadExt, AsyncReadExt, BufReader};
 use tokio::process::Child;
 use utoipa::ToSchema;
 
-use pontoon_console_db::Store;
+use pontoon_console_db::{IMPORT_SOURCE, Store};
 use pontoon_console_provisioning::Error;
 use pontoon_console_provisioning::limits::{
     IMPORT_LINE_LEN_MAX, IMPORT_REPORT_LEN_MAX, IMPORTS_MAX,
 };
+use pontoon_console_service_state::jobs::{JobKind, JobState};
 use pontoon_console_service_state::remote::TunnelGuard;
 use pontoon_console_service_state::{EventLog, Services};
 use pontoon_control::model::{Connection, Service};
 use pontoon_net::outbound;
 use pontoon_net::tls::files::Pair;
-use pontoon_psync::{ImportCheckpoint, Uri};
+use pontoon_psync::{IMPORT_IS_FOLLOWING, ImportCheckpoint, Uri};
 use pontoon_supervisor::self_exec;
 
 use crate::browser::Browser;
 
-/// The per-service setting that holds the source URI of the running import.
-const IMPORT_SETTING: &str = "import";
 /// The key, in database 0, that holds an import's replication offset. During the initial copy it
 /// holds a marker instead.
 const CHECKPOINT_KEY: &str = "pontoon:import";
@@ -46,6 +45,57 @@ pub struct Import {
     pub source: String,
     /// Latest progress message.
     pub said: String,
+    #[serde(skip)]
+    pub stage: Stage,
+}
+
+/// How far an import has come. It never returns to an earlier stage.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Stage {
+    /// The process has printed nothing, so it may have no signal handlers yet.
+    Starting,
+    Copying,
+    /// The copy is complete, and the import awaits the cut-over.
+    Following,
+    CuttingOver,
+    Stopping,
+}
+
+impl Import {
+    /// Moves on to `stage`, unless the import has reached it already.
+    fn advance(&mut self, stage: Stage) {
+        if stage <= self.stage {
+            return;
+        }
+        self.stage = stage;
+        self.said = match stage {
+            Stage::Starting => "starting",
+            Stage::Copying => "copying the data",
+            Stage::Following => IMPORT_IS_FOLLOWING,
+            Stage::CuttingOver => "cutting over, and comparing the data",
+            Stage::Stopping => "stopping",
+        }
+        .into();
+    }
+
+    /// Takes note of a line that the process has printed.
+    fn follow(&mut self, line: &str) {
+        match self.stage {
+            // The first line only names the signals that the process now handles.
+            Stage::Starting => self.advance(Stage::Copying),
+            _ if line == IMPORT_IS_FOLLOWING => self.advance(Stage::Following),
+            _ => self.said = line.into(),
+        }
+    }
+}
+
+/// What the user has chosen for an import.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct Choices {
+    /// Delete the service's data first.
+    pub replace: bool,
+    /// The user stops the source's writers before the cut-over, in case it cannot be paused.
+    pub writers_stopped: bool,
 }
 
 /// Whether a finished import copied all of the data, with the text of the event that reports it.
@@ -65,8 +115,6 @@ struct Tunnels {
 struct Job {
     import: Import,
     pid: Option<Pid>,
-    /// Whether the process has printed a line, which shows that its signal handlers are installed.
-    has_reported: bool,
 }
 
 /// The running imports, by service ID.
@@ -80,12 +128,14 @@ impl Imports {
     }
 
     fn is_starting(&self, id: &str) -> bool {
-        self.0.lock().get(id).is_some_and(|job| !job.has_reported)
+        self.of(id)
+            .is_some_and(|import| import.stage == Stage::Starting)
     }
 
-    fn signal(&self, id: &str, signal: Signal) -> Result<(), Error> {
-        let jobs = self.0.lock();
-        let job = jobs.get(id);
+    /// Sends the `signal` that takes an import to `stage`.
+    fn signal(&self, id: &str, signal: Signal, stage: Stage) -> Result<(), Error> {
+        let mut jobs = self.0.lock();
+        let job = jobs.get_mut(id);
         let job =
             job.ok_or_else(|| Error::Conflict("no import is running for this service".into()))?;
         let pid = job
@@ -93,7 +143,9 @@ impl Imports {
             .ok_or_else(|| Error::Conflict("the import is already finishing".into()))?;
         // The child is reaped only after `pid` is cleared under this lock, so the PID is not
         // reused.
-        kill_process(pid, signal).map_err(|e| Error::Failed(std::io::Error::from(e).into()))
+        kill_process(pid, signal).map_err(|e| Error::Failed(std::io::Error::from(e).into()))?;
+        job.import.advance(stage);
+        Ok(())
     }
 }
 
@@ -126,7 +178,7 @@ impl Importer {
         self: &Arc<Self>,
         service: &Service,
         source: &str,
-        replace: bool,
+        choices: Choices,
     ) -> Result<(), Error> {
         let id = service.id.clone();
         let redacted = redact_source(source)?;
@@ -141,20 +193,18 @@ impl Importer {
         // Record the import before it changes any data, so that a restarted console knows of it.
         let setting = setting(&id);
         self.store.set(&setting, source)?;
-        let started = spawn_import(&connection, &admin, &tunnels.addresses, source, replace);
+        let started = spawn_import(&connection, &admin, &tunnels.addresses, source, choices);
         let (child, ca) = started.inspect_err(|_| self.store.forget_task(&setting))?;
 
         let pid = child.id().and_then(|p| Pid::from_raw(p.cast_signed()));
+        let title = format!("Import from {redacted}");
         let import = Import {
             source: redacted,
             said: "starting".into(),
+            stage: Stage::Starting,
         };
-        let job = Job {
-            import,
-            pid,
-            has_reported: false,
-        };
-        jobs.insert(id.clone(), job);
+        jobs.insert(id.clone(), Job { import, pid });
+        self.services.jobs.start(&id, JobKind::Import, &title);
         drop(jobs);
 
         let importer = self.clone();
@@ -186,14 +236,28 @@ impl Importer {
     fn end_import(&self, id: &str, outcome: anyhow::Result<Outcome>) {
         // Hold the lock throughout, so that a new import's setting cannot be deleted by mistake.
         let mut jobs = self.running.0.lock();
-        match outcome {
-            Ok(Outcome::Complete(text)) => self.events.note(Some(id), "import", &text),
-            Ok(Outcome::Incomplete(text)) => self.events.note(Some(id), "problem", &text),
+        let was_stopped = jobs.get(id).map(|job| job.import.stage) == Some(Stage::Stopping);
+        let (state, text) = match outcome {
+            Ok(Outcome::Complete(text)) => {
+                self.events.note(Some(id), "import", &text);
+                (JobState::Finished, text)
+            }
+            Ok(Outcome::Incomplete(text)) => {
+                self.events.note(Some(id), "problem", &text);
+                (JobState::Failed, text)
+            }
             Err(error) => {
                 let text = format!("the import stopped: {error:#}");
                 self.events.note(Some(id), "problem", &text);
+                let state = if was_stopped {
+                    JobState::Stopped
+                } else {
+                    JobState::Failed
+                };
+                (state, format!("{error:#}"))
             }
-        }
+        };
+        self.services.jobs.end(id, JobKind::Import, state, &text);
 
         self.store.forget_task(&setting(id));
         jobs.remove(id);
@@ -228,7 +292,7 @@ impl Importer {
 
         let from = redact_source(&source)?;
         let started = match check_resumable(checkpoint.as_deref()) {
-            Ok(()) => self.start(service, &source, false),
+            Ok(()) => self.start(service, &source, Choices::default()),
             Err(why) => Err(Error::Conflict(why.into())),
         };
         match started {
@@ -245,6 +309,8 @@ impl Importer {
                 self.events.note(Some(id), "problem", &text);
                 // A user may have started another import in the meantime.
                 if self.running.of(id).is_none() {
+                    let jobs = &self.services.jobs;
+                    jobs.end(id, JobKind::Import, JobState::Failed, &text);
                     self.store.forget_task(&setting(id));
                 }
             }
@@ -261,12 +327,13 @@ impl Importer {
                 "the import is still starting; try again in a moment".into(),
             ));
         }
-        self.running.signal(id, Signal::USR1)
+        self.running.signal(id, Signal::USR1, Stage::CuttingOver)
     }
 
     /// Cancels the import. The data that it has copied stays.
     pub fn stop(&self, id: &str) -> Result<(), Error> {
-        self.running.signal(id, Signal::TERM)
+        // SIGTERM keeps the checkpoint, because a supervisor that stops the console sends it too.
+        self.running.signal(id, Signal::USR2, Stage::Stopping)
     }
 
     async fn monitor_import(&self, id: &str, mut child: Child) -> anyhow::Result<Outcome> {
@@ -278,10 +345,9 @@ impl Importer {
         let read_progress = async {
             let mut last = String::new();
             while let Some(line) = read_progress_line(&mut stderr).await? {
-                last = line.trim_start_matches("pontoon: ").to_string();
+                last = message_of(&line);
                 if let Some(job) = self.running.0.lock().get_mut(id) {
-                    job.import.said.clone_from(&last);
-                    job.has_reported = true;
+                    job.import.follow(&last);
                 }
                 self.services.changes.notify();
             }
@@ -322,6 +388,13 @@ impl Importer {
     }
 }
 
+/// The text of a line that the import has printed. Its error is a JSON object.
+fn message_of(line: &str) -> String {
+    let error = serde_json::from_str::<serde_json::Value>(line).unwrap_or_default();
+    let message = error["message"].as_str().unwrap_or(line);
+    message.trim_start_matches("pontoon: ").into()
+}
+
 /// Summarizes an import's JSON report as the text of an event.
 fn summary(report: Option<&serde_json::Value>, is_complete: bool) -> String {
     let verdict = if is_complete {
@@ -345,10 +418,14 @@ fn summary(report: Option<&serde_json::Value>, is_complete: bool) -> String {
     // and whether the source's writers are paused.
     let notes = report["notes"].as_array().into_iter().flatten();
     let notes = notes.filter(|_| report["method"] == "scan");
-    for remark in problems.chain(notes).filter_map(serde_json::Value::as_str) {
+    let remarks = problems.chain(notes).chain([&report["source_state"]]);
+    for remark in remarks.filter_map(serde_json::Value::as_str) {
         text += &format!("; {remark}");
     }
-    text
+    text.replace(
+        "--writers-stopped",
+        "the option to stop the writers yourself",
+    )
 }
 
 /// Spawns `pontoon import`. The returned CA file must be kept until the process exits.
@@ -357,14 +434,17 @@ fn spawn_import(
     admin: &Pair,
     shard_addresses: &[String],
     source: &str,
-    replace: bool,
+    choices: Choices,
 ) -> anyhow::Result<(Child, tempfile::NamedTempFile)> {
     let ca = tempfile::NamedTempFile::new()?;
     std::fs::write(ca.path(), &connection.ca)?;
     let mut command = tokio::process::Command::new(self_exec::path()?);
     command.args(["import", "--follow", "--attached", "--output=json"]);
-    if replace {
+    if choices.replace {
         command.arg("--flush");
+    }
+    if choices.writers_stopped {
+        command.arg("--writers-stopped");
     }
     if shard_addresses.len() > 1 {
         command
@@ -429,7 +509,7 @@ fn check_import_limits(jobs: &BTreeMap<String, Job>, id: &str) -> Result<(), Err
 }
 
 fn setting(id: &str) -> String {
-    format!("{IMPORT_SETTING}/{id}")
+    format!("{IMPORT_SOURCE}/{id}")
 }
 
 /// Checks that the value of [`CHECKPOINT_KEY`] allows an import to resume.
@@ -450,7 +530,7 @@ fn check_resumable(checkpoint: Option<&str>) -> Result<(), &'static str> {
 }
 
 /// Validates a source URI and returns it without its password.
-fn redact_source(source: &str) -> Result<String, Error> {
+pub fn redact_source(source: &str) -> Result<String, Error> {
     let invalid = || {
         Error::Invalid(
             "invalid source: expected redis://[user:password@]host:port, or rediss:// for TLS \
@@ -496,12 +576,9 @@ mod tests {
             let import = Import {
                 source: String::new(),
                 said: String::new(),
+                stage: Stage::Starting,
             };
-            let job = Job {
-                import,
-                pid: None,
-                has_reported: false,
-            };
+            let job = Job { import, pid: None };
             jobs.insert(n.to_string(), job);
             check_import_limits(&jobs, &n.to_string()).unwrap_err();
         }

@@ -29,13 +29,27 @@ pub fn library_name(code: &[u8]) -> Vec<u8> {
     name.unwrap_or(line).to_vec()
 }
 
+/// Explains a shard's error reply to `REPLCONF hold-writes`.
+pub fn explain_refused_hold(error: &str) -> &str {
+    if error.starts_with("ERR Unrecognized REPLCONF") {
+        return "the service's release cannot stop its shards at one moment; upgrade the service, \
+                or export one shard at a time";
+    }
+    error.trim_start_matches("ERR ")
+}
+
 /// The function libraries of several shards, by name. A cluster driver can load different ones.
 #[derive(Default)]
 pub struct Functions(BTreeMap<Vec<u8>, Vec<u8>>);
 
 impl Functions {
-    fn add(&mut self, code: &[u8]) -> anyhow::Result<()> {
+    /// Adds a library, and returns whether it is new.
+    ///
+    /// # Errors
+    /// Fails if the library is known with other code.
+    pub fn add(&mut self, code: &[u8]) -> anyhow::Result<bool> {
         let name = library_name(code);
+        let is_new = !self.0.contains_key(&name);
         let known = self.0.entry(name.clone()).or_insert_with(|| code.to_vec());
         ensure!(
             known.as_slice() == code,
@@ -43,23 +57,7 @@ impl Functions {
              FUNCTION LOAD REPLACE, or export each shard by itself",
             name.escape_ascii()
         );
-        Ok(())
-    }
-
-    /// Adds the libraries of a FUNCTION DUMP payload without its footer.
-    ///
-    /// # Errors
-    /// Fails if the payload is corrupt, or a library is known with other code.
-    pub fn add_dump(&mut self, body: &[u8]) -> anyhow::Result<()> {
-        let mut input = Input::new(body);
-        while input.taken() < body.len() as u64 {
-            ensure!(
-                input.byte()? == kind::FUNCTION,
-                "invalid reply to FUNCTION DUMP"
-            );
-            self.add(&input.string()?)?;
-        }
-        Ok(())
+        Ok(is_new)
     }
 
     pub fn count(&self) -> u64 {
@@ -128,7 +126,8 @@ impl Preamble {
     }
 
     /// Encodes the preamble of the joined file. It gets the newest of the shards' formats, because
-    /// that of Redis 7.4 only adds to that of Redis 7.2.
+    /// that of Redis 7.4 only adds to that of Redis 7.2. The auxiliary fields are those of shard 0,
+    /// because the other shards' copies of the index definitions can be outdated.
     ///
     /// # Errors
     /// Fails if the shards have different libraries of one name.
@@ -139,9 +138,9 @@ impl Preamble {
         }
 
         let mut bytes: Vec<u8> = Vec::new();
-        if let Some(newest) = parts.iter().max_by_key(|part| part.magic) {
-            bytes.extend(newest.magic);
-            bytes.extend(&newest.fields);
+        if let Some(newest) = parts.iter().map(|part| part.magic).max() {
+            bytes.extend(newest);
+            bytes.extend(&parts[0].fields);
         }
         bytes.extend(functions.encode());
 

@@ -23,3 +23,7 @@ pub use rewrite::{dropped, has_no_effect, rewrite};
 pub use source::{Change, Data, ReplEvent, ReplOffset, Source, SyncReply, unparsed_len};
 pub use tls::{TlsOptions, Verify};
 pub use uri::Uri;
+
+/// The line that `pontoon import --follow` prints when the copy is complete. The console offers the
+/// cut-over from then on.
+pub const IMPORT_IS_FOLLOWING: &str = "the copy is complete; following the source's changes";

@@ -106,6 +106,8 @@ pub struct Source {
     parser: Parser,
     /// The stream is between MULTI and EXEC.
     in_transaction: bool,
+    /// The source sends only its snapshot, and then closes the connection.
+    is_copy_only: bool,
 }
 
 impl Source {
@@ -145,7 +147,19 @@ impl Source {
             is_streaming: false,
             parser,
             in_transaction: false,
+            is_copy_only: false,
         })
+    }
+
+    /// Like [`Source::open`], for a client that wants the snapshot without the stream.
+    ///
+    /// # Errors
+    /// Fails in the same cases as [`Source::open`].
+    pub fn open_for_copy(mut conn: Conn) -> anyhow::Result<Source> {
+        conn.ask(&[b"REPLCONF", b"rdb-only", b"1"])?;
+        let mut source = Source::open(conn, None)?;
+        source.is_copy_only = true;
+        Ok(source)
     }
 
     /// Reads a line, skipping the empty lines that the source sends as keepalives.
@@ -209,6 +223,11 @@ impl Source {
             }
             _ => Err(anyhow!(line.clone()).context("the source refused replication")),
         }
+    }
+
+    /// Returns the connection, which takes commands again after a refused [`Source::begin`].
+    pub fn into_conn(self) -> Conn {
+        self.conn
     }
 
     /// Waits for the snapshot's header after [`SyncReply::Copies`]. The caller then reads the
@@ -282,7 +301,8 @@ impl Source {
     /// # Errors
     /// Fails if the connection is lost.
     pub fn alive(&mut self) -> anyhow::Result<()> {
-        if self.last_ack.elapsed() < ACK_INTERVAL {
+        // A write would reset a closed connection, and lose the unread end of the snapshot.
+        if self.is_copy_only || self.last_ack.elapsed() < ACK_INTERVAL {
             return Ok(());
         }
         self.send_ack()

@@ -60,6 +60,8 @@ pub struct Client {
     pub(crate) routed_for: AtomicU64,
     /// The client's router waits for the reply to a blocking request.
     pub(crate) is_blocked_elsewhere: AtomicBool,
+    /// The client has connected before its member found the group; see `dropin/waiting.rs`.
+    pub(crate) was_restricted: AtomicBool,
     /// The client has published a message that other shards may not have yet.
     pub(crate) has_published: AtomicBool,
     /// The replies wait until the other shards have the client's messages and subscriptions.

@@ -29,7 +29,7 @@ use parking_lot::Mutex;
 use tokio::sync::{Semaphore, watch};
 
 use pontoon_engine::command::ctx::DataAccess;
-use pontoon_engine::command::table::{Flags, Spec};
+use pontoon_engine::command::table::{Flags, Properties, Spec};
 use pontoon_engine::command::{CommandError, Ctx};
 use pontoon_engine::ext::{EngineExt, EngineStateExt};
 use pontoon_engine::{EngineState, region};
@@ -204,6 +204,10 @@ pub fn refusal(
 ) -> Option<CommandError> {
     if !region::follows(core) {
         return None;
+    }
+    let changes_rules = spec.has_property(Properties::CHANGES_RULES);
+    if (flags.intersects(Flags::WRITE) || changes_rules) && region::suspension::is_active(core) {
+        return Some(crate::region::IS_SUSPENDED);
     }
     if flags.intersects(Flags::WRITE) {
         // DEBUG RELOAD has no source, and drivers take READONLY for a failover.

@@ -17,13 +17,13 @@ use super::service_args::ServiceArgs;
 
 /// Export a service's data to an RDB file
 ///
-/// The file contains all keys and functions. Each key appears once, with the value that it had when
-/// it was read. For a consistent snapshot, stop the writers first.
+/// The file contains all keys, functions and search indexes as they were at one moment, also with
+/// shards and while clients write. If that is not possible, the export fails.
 ///
 /// Redis 7.2 and every Valkey can load the file, unless the data has expiring hash fields or stream
 /// entries that XNACK released. If the format chosen with --dialect cannot hold these, they are
 /// converted and reported, and the exit code is 3. JSON documents and Bloom filters need their
-/// modules on that server. Search indexes are not included.
+/// modules on that server. Only Pontoon restores the search indexes.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
@@ -115,10 +115,11 @@ pub(super) fn run(args: &Args) -> anyhow::Result<ExitStatus> {
                 _ => format!("; needs {format} or later"),
             };
             format!(
-                "{}: {} keys, {} functions, {} bytes{needs}",
+                "{}: {} keys, {} functions, {} search indexes, {} bytes{needs}",
                 file.display(),
                 grouped(keys),
                 report.functions,
+                report.indexes,
                 grouped(bytes)
             )
         },
@@ -128,6 +129,7 @@ pub(super) fn run(args: &Args) -> anyhow::Result<ExitStatus> {
             json!({
                 "file": file, "keys": keys, "bytes": bytes, "functions": report.functions,
                 "databases": report.databases, "format": format, "converted": converted,
+                "indexes": report.indexes,
             })
         },
     );

@@ -31,7 +31,8 @@ use super::service_args::ServiceArgs;
 /// cluster stands for all shards, and that of a Sentinel for its primary. Without --follow the
 /// import ends when it has caught up. With --follow it continues until you request the cut-over
 /// (Enter, or SIGUSR1). It then pauses the source's writers, applies the remaining changes and
-/// compares both sides. If it exits with 0, point your clients to the service.
+/// compares both sides. If it exits with 0, the source accepts no more writes; point your clients
+/// to the service.
 ///
 /// A source that refuses PSYNC is read with SCAN instead. That result is complete only if no client
 /// writes during the final pass, and such an import cannot be resumed.
@@ -82,9 +83,10 @@ pub(super) struct Args {
     /// Exit as soon as standard input closes, which means that the parent process has exited
     #[arg(long, hide = true)]
     attached: bool,
-    /// How long the source's writers stay paused after the cut-over, in seconds; 0 = do not pause
-    #[arg(long, value_name = "SECONDS", value_parser = parse_pause, default_value_t = 60)]
-    pause: u32,
+    /// Let the source accept writes again this many seconds after the cut-over; 0 = do not pause
+    /// [default: never]
+    #[arg(long, value_name = "SECONDS", value_parser = parse_pause)]
+    pause: Option<u32>,
     #[command(flatten)]
     connection: ConnectionArgs,
     #[command(flatten)]
@@ -159,7 +161,7 @@ pub(super) fn run(args: &Args) -> anyhow::Result<ExitStatus> {
         if args.attached {
             signals::exit_with_parent();
         }
-        signals::listen(&signals, was_interrupted.clone(), args.follow)?;
+        signals::listen(&signals, was_interrupted.clone(), &options)?;
     } else {
         // Reading a pipe can block for any time, so exit without waiting for the import.
         let leftovers = options.leftovers.clone();

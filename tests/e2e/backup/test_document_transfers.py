@@ -89,10 +89,11 @@ def target(new_cluster):
 def test_export_import_and_restore(source, target, backup, launch, tmp_path):
     expected = contents(source)
 
-    done = pontoon("export", tmp_path / "dump.rdb", "--dir", source.dir)
-    assert "search indexes are not included" in done.stderr
+    pontoon("export", tmp_path / "dump.rdb", "--dir", source.dir)
     assert imported(target, tmp_path / "dump.rdb")["types"] == {"ReJSON-RL": 3, "MBbloom--": 2}
     assert contents(target) == expected
+    assert definition(target) == definition(source)
+    assert search(target) == FOUND
 
     for method in ["psync", "scan"]:
         imported(target, *address(source), "--flush", "--method", method)

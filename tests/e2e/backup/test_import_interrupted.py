@@ -108,5 +108,6 @@ def test_an_import_of_the_console(new_console, new_peer, cause):
         "the event",
         lambda: [e["text"] for e in console.events(service_id) if "import stopped" in e["text"]],
     )
-    assert "holds partial data" in text and "without replacing the data" in text
+    remedy = "replace the existing data" if cause == "cancellation" else "without replacing"
+    assert "holds partial data" in text and remedy in text
     assert "--flush" not in text

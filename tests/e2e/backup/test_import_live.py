@@ -1,6 +1,6 @@
 """Imports of running servers: every version, clusters, Sentinel, and sources that refuse PSYNC.
 
-An import that exits with 0 is compared with its source key by key, while the source is paused.
+An import that exits with 0 is compared with its source key by key, after its writers were stopped.
 """
 
 import contextlib
@@ -198,7 +198,7 @@ def import_under_writes(peers, prefixes, service, start, exact=False):
             synchronize(peer, service, prefix)
         advance()
         report = running.cut_over()
-        assert report["source_paused_seconds"] == 60
+        assert report["source_paused_seconds"] > 365 * 86400
         assert_same_once_expired(peers, service, exact)
     return report
 
@@ -422,7 +422,7 @@ def test_a_managed_source_is_complete_only_if_its_writers_have_stopped(service, 
     source.flushall()
     fill(source)
     assert "already holds data" in import_once(peer.uri, service, code=1)
-    report = follow(peer.uri, "--flush").cut_over()
+    report = follow(peer.uri, "--flush", "--writers-stopped").cut_over()
     assert report["source_paused_seconds"] == 0
     assert any("NOT paused" in note for note in report["notes"])
     assert_same(peer, service)

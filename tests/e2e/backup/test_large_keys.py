@@ -85,7 +85,6 @@ def test_a_large_key_is_imported_compared_and_exported(service, new_redis, tmp_p
     write_big_key(source.client(), shape)
 
     import_into(service, source.uri)
-    # Without a dialect, the export would start over for each format that is too old.
     pontoon("export", tmp_path / "out.rdb", "--dir", service.dir, "--dialect", "redis-8.8")
 
     assert describe(load(new_redis, tmp_path / "out.rdb")) == describe(source.client())

@@ -1,6 +1,6 @@
 //! The file of an export: one primary's snapshot, or the snapshots of all shards joined into one.
 //!
-//! Invariants: a joined file has all or nothing of each transaction (`server/replicas/holds.rs`).
+//! Invariants: a joined file has all shards as of one moment (`server/replicas/holds.rs`).
 //! Its checksum is sent only after that of every snapshot has been verified.
 
 use std::time::Duration;
@@ -13,7 +13,7 @@ use tokio::sync::mpsc;
 use tokio::time::timeout;
 
 use pontoon_console_provisioning::provider::{DeployedNode, Deployment};
-use pontoon_psync::join::{Preamble, TRAILER_LEN, extend_checksum, trailer};
+use pontoon_psync::join::{Preamble, TRAILER_LEN, explain_refused_hold, extend_checksum, trailer};
 
 use super::snapshot::{Snapshot, Stream, connect, pass_on, send_requests};
 
@@ -110,15 +110,10 @@ impl ExportFile {
     }
 }
 
-/// Makes a shard pause new transactions. Fails unless the shard reports `count` shards and no slots
+/// Makes a shard pause its writes. Fails unless the shard reports `count` shards and no slots
 /// are being moved.
 async fn hold(stream: &mut Box<dyn Stream>, count: usize) -> anyhow::Result<()> {
-    let requests = [
-        "REPLCONF hold-transactions 1",
-        "DBSIZE",
-        "INFO cluster",
-        "PING",
-    ];
+    let requests = ["REPLCONF hold-writes 1", "DBSIZE", "INFO cluster", "PING"];
     send_requests(stream, &requests).await?;
 
     let expected = [
@@ -131,9 +126,7 @@ async fn hold(stream: &mut Box<dyn Stream>, count: usize) -> anyhow::Result<()> 
         let line = lines.next_line().await?;
         let line = line.context("the primary closed the connection")?;
         match line.strip_prefix('-') {
-            // Release 0.4.0 takes no part in transactions across shards.
-            Some(error) if error.starts_with("ERR Unrecognized REPLCONF") => {}
-            Some(error) => bail!("{}", error.trim_start_matches("ERR ")),
+            Some(error) => bail!("{}", explain_refused_hold(error)),
             None if line == "+PONG" => break,
             None => found += usize::from(expected.contains(&line)),
         }
@@ -161,8 +154,8 @@ impl Part {
         while self.preamble.is_none() {
             ensure!(
                 self.start.len() < PREAMBLE_LEN_MAX,
-                "the function libraries exceed {} MiB; export each shard by itself, or use \
-                 `pontoon export`",
+                "the function libraries and index definitions exceed {} MiB; export each shard \
+                 by itself, or use `pontoon export`",
                 PREAMBLE_LEN_MAX >> 20
             );
 

@@ -106,7 +106,8 @@ impl Snapshot {
         } else {
             "DBSIZE"
         };
-        send_requests(&mut stream, &[first, "REPLCONF rdb-only 1", "SYNC"]).await?;
+        let requests = [first, "REPLCONF rdb-only 1 capa exact", "SYNC"];
+        send_requests(&mut stream, &requests).await?;
         Ok(Snapshot::new(stream))
     }
 

@@ -209,6 +209,7 @@ impl Clients {
             routed_from: OnceLock::new(),
             routed_for: AtomicU64::new(0),
             is_blocked_elsewhere: AtomicBool::new(false),
+            was_restricted: AtomicBool::new(false),
             has_published: AtomicBool::new(false),
             awaits_shards: AtomicBool::new(false),
             missing_target: AtomicU64::new(0),

@@ -217,9 +217,16 @@ fn replconf(
                 announced.eof |= args::is(pair[1], "eof");
                 announced.pontoon |= args::is(pair[1], "pontoon");
                 announced.redis_8 |= args::is(pair[1], "rdb-channel-repl");
-                announced.joined |= args::is(pair[1], "joined") && exec.session.login.is_admin;
+                announced.joined |= args::is(pair[1], "joined");
+                announced.exact |= args::is(pair[1], "exact");
             }
-            word if args::is(word, "hold-transactions") && exec.session.login.is_admin => {
+            word if args::is(word, "hold-writes") => {
+                if region::is_standby(exec.core) {
+                    return Err(CommandError::new(
+                        "ERR the shards of a standby region cannot stop at one moment; export its \
+                         source, or one shard at a time",
+                    ));
+                }
                 let holds = &exec.server.replicas.holds;
                 holds.start(&exec.session.client, exec.core.era());
             }

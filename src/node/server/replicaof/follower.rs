@@ -128,18 +128,21 @@ impl Follower {
         if own_group::resolves_to_member(&self.access.server, &uri.host, uri.port) {
             return Err(own_group::stop_following(&self.access));
         }
-        let mut conn = open_source(&uri, &tls, POLL_INTERVAL, self.access.halt.clone())?;
-        own_group::name_connection(&self.access.server, &mut conn)?;
+        let conn = open_source(&uri, &tls, POLL_INTERVAL, self.access.halt.clone())?;
         self.access
             .update_link(|link| link.state = State::Handshake);
         let port = local::announced_port(&self.access.server, uri.tls);
         let mut source = Source::open(conn, Some(port))?;
 
-        let sync_reply = source.begin(position.as_ref());
-        if own_group::is_own_client(&self.access.server) {
-            return Err(own_group::stop_following(&self.access));
-        }
-        let sync_reply = sync_reply?;
+        let sync_reply = match source.begin(position.as_ref()) {
+            Ok(reply) => reply,
+            Err(refusal) => {
+                if own_group::is_own_refusal(&self.access.server, &refusal, source.into_conn()) {
+                    return Err(own_group::stop_following(&self.access));
+                }
+                return Err(refusal);
+            }
+        };
         if sync_reply == SyncReply::Copies {
             self.in_full_sync = true;
             self.full_sync(&mut source)?;

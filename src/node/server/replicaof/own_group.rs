@@ -1,8 +1,8 @@
-//! Keeps a group from replicating one of its own members, which would stop all writes. A Sentinel
-//! asks for that, because every member calls itself a master.
+//! Keeps a service or a group from replicating itself, which would stop all writes. A Sentinel asks
+//! a group for that, because every member calls itself a master.
 //!
-//! REPLICAOF refuses the known addresses of the members. The replication thread finds other names
-//! for them, and turns replication off again.
+//! REPLICAOF refuses the known addresses of a group's members. The replication thread recognizes
+//! its own service at any address, and turns replication off again.
 
 use std::net::{IpAddr, SocketAddr, ToSocketAddrs};
 use std::sync::Arc;
@@ -76,25 +76,19 @@ pub(super) fn resolves_to_member(server: &Server, host: &str, port: u16) -> bool
     })
 }
 
-fn connection_name(server: &Server) -> String {
-    format!("replica-{}", server.live.run_id)
-}
-
-/// Names a member's connection to its source, for [`is_own_client`]. The source may refuse that.
-pub(super) fn name_connection(server: &Server, conn: &mut Conn) -> anyhow::Result<()> {
-    if member_process(server).is_some() {
-        conn.queue(&[b"CLIENT", b"SETNAME", connection_name(server).as_bytes()]);
-        conn.send()?;
-        conn.reply()?;
+/// Whether the `refusal` of PSYNC on `conn` has come from this service, by whatever address or
+/// proxy. The connection then shows up among this primary's clients under the name that it sets.
+pub(super) fn is_own_refusal(server: &Server, refusal: &anyhow::Error, mut conn: Conn) -> bool {
+    // A single server keeps trying, as Redis does.
+    let is_alone = process_of(server).is_some_and(|process| process.is_alone);
+    if is_alone || !refusal.root_cause().to_string().contains("NOMASTERLINK") {
+        return false;
     }
-    Ok(())
-}
 
-/// Whether the connection to the source has arrived at this server, as it does through a proxy.
-pub(super) fn is_own_client(server: &Server) -> bool {
-    let name = connection_name(server);
+    let name = format!("replica-{}", server.live.run_id);
     let has_name = |client: &Arc<Client>| client.about.lock().name == name;
-    member_process(server).is_some() && server.clients.list().iter().any(has_name)
+    conn.ask(&[b"CLIENT", b"SETNAME", name.as_bytes()]).is_ok()
+        && server.clients.list().iter().any(has_name)
 }
 
 /// Turns replication off, and returns the error that ends the attempt.
@@ -102,7 +96,7 @@ pub(super) fn stop_following(access: &EngineAccess) -> anyhow::Error {
     let stop = || {
         let mut core = access.engine()?;
         super::turn_off(&mut core).map_err(to_anyhow)?;
-        tracing::warn!("the source of REPLICAOF is a member of this group, so replication is off");
+        tracing::warn!("the source of REPLICAOF is this service itself, so replication is off");
         anyhow::Ok(())
     };
     stop().err().unwrap_or_else(|| to_anyhow(IS_OWN_MEMBER))

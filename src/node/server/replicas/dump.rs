@@ -30,7 +30,7 @@ use pontoon_keyspace::types::{Limits, Stream};
 
 use super::key_file::KeyFile;
 use super::modules;
-use super::save::{EARLIER_SERVER_FIELD, GROUP_FIELD, format_earlier_server};
+use super::save::{EARLIER_SERVER_FIELD, format_earlier_server};
 use super::scan::{Databases, Scan, corrupt, each_key, fixed};
 use super::scratch::Scratch;
 use super::source::Checkpoint;
@@ -53,8 +53,8 @@ pub(super) struct Format {
     pub target: Target,
     /// The server to name in the file, if this is a save.
     pub earlier_server: Option<Loader>,
-    /// The id of the group, if this is a save of one of its members.
-    pub group_id: Option<String>,
+    /// Further auxiliary fields, which a member of a group adds to its saves.
+    pub fields: Vec<(&'static str, String)>,
     /// Whether strings are compressed.
     pub compress: bool,
     pub now_ms: u64,
@@ -67,7 +67,7 @@ pub(super) fn start_file<W: io::Write>(
     out: W,
     now_ms: u64,
     earlier_server: Option<Loader>,
-    group_id: Option<&str>,
+    further: &[(&'static str, String)],
 ) -> io::Result<Writer<W>> {
     let seconds = (now_ms / 1000).to_string();
     let earlier_server = earlier_server.map(format_earlier_server);
@@ -82,7 +82,7 @@ pub(super) fn start_file<W: io::Write>(
             .iter()
             .map(|text| (EARLIER_SERVER_FIELD, text.as_str())),
     );
-    fields.extend(group_id.map(|id| (GROUP_FIELD, id)));
+    fields.extend(further.iter().map(|(name, value)| (*name, value.as_str())));
     target.start_file(out, &fields)
 }
 
@@ -195,10 +195,10 @@ impl<'a> Dump<'a> {
 
     /// Writes the file, and returns its length.
     pub(super) fn write(&self, format: &Format, out: &mut dyn Output) -> io::Result<u64> {
-        let group_id = format.group_id.as_deref();
+        let fields = &format.fields;
         let earlier_server = format.earlier_server;
         let mut file = Encoder {
-            writer: start_file(format.target, out, format.now_ms, earlier_server, group_id)?,
+            writer: start_file(format.target, out, format.now_ms, earlier_server, fields)?,
             piece: Vec::new(),
             format,
             offset: self.offset,

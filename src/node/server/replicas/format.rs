@@ -19,8 +19,10 @@ pub(crate) struct ReplicaCapabilities {
     /// `capa pontoon`: the client is Pontoon, which can load every RDB format that this node
     /// writes.
     pub pontoon: bool,
-    /// `capa joined`, from an admin session: the copy is a part of a file with all shards.
+    /// `capa joined`: the copy is a part of a file with all shards.
     pub joined: bool,
+    /// `capa exact`: the client prefers a newer format to the loss of released stream entries.
+    pub exact: bool,
     /// `capa rdb-channel-repl`, which Redis 8.0 and later send.
     pub redis_8: bool,
     /// The major and minor version from REPLCONF VERSION, which only Valkey sends.
@@ -77,7 +79,7 @@ impl Recipient {
         }
 
         // No capability identifies Redis 8.8, and giving such entries an owner loses little.
-        features.released_entries = false;
+        features.released_entries &= self.announced.exact;
         Ok(Target::oldest(features, self.loader(features)))
     }
 
@@ -143,6 +145,7 @@ mod tests {
         let announced = ReplicaCapabilities {
             pontoon: client == "pontoon",
             redis_8: client == "redis 8",
+            exact: client == "download",
             valkey: match client {
                 "valkey 8.1" => Some((8, 1)),
                 "valkey 9.0" => Some((9, 0)),
@@ -180,6 +183,8 @@ mod tests {
             ("redis 8", "stream ambiguous", Some(14)),
             ("cli", "stream counters", Some(10)),
             ("cli", "stream ambiguous", Some(14)),
+            ("download", "stream", Some(9)),
+            ("download", "stream released", Some(14)),
             ("pontoon", "", Some(11)),
             ("pontoon", "expiry", Some(12)),
             ("pontoon", "stream released expiry", Some(14)),

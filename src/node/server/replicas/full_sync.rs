@@ -384,7 +384,7 @@ impl FullSync {
         let (_, committed) = core.committed_digest();
         let format = Format {
             earlier_server: None,
-            group_id: None,
+            fields: Vec::new(),
             target: Dialect::default().into(),
             // Compress only for a client that keeps the file. A replica would decompress it at
             // once.

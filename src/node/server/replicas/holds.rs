@@ -1,9 +1,9 @@
-//! Holds back the transactions across shards while an export takes a checkpoint of every shard.
+//! Holds back writes and transactions while an export takes a checkpoint of every shard.
 //!
 //! The exporter starts a hold on each shard, and waits with DBSIZE until the parts that are already
 //! prepared there have finished. Only then does it ask any shard for a copy. A shard's hold ends
-//! with its checkpoint. A transaction has therefore either finished before all checkpoints, or runs
-//! on each shard after that shard's.
+//! with its checkpoint. All checkpoints therefore have the data of the moment at which the last
+//! hold started.
 //!
 //! Invariant: a copy for a joined file is refused unless its hold has lasted until its checkpoint.
 
@@ -14,7 +14,7 @@ use parking_lot::Mutex;
 
 use crate::clients::Client;
 
-/// The longest time for which an export delays transactions.
+/// The longest time for which an export delays writes.
 const HOLD_MAX: Duration = Duration::from_secs(5);
 
 struct Hold {
@@ -30,7 +30,7 @@ impl Hold {
     }
 }
 
-/// The holds of this node; at most one for each admin session. Use them under the engine's lock.
+/// The holds of this node; at most one for each session. Use them under the engine's lock.
 #[derive(Default)]
 pub(crate) struct Holds(Mutex<Vec<Hold>>);
 
@@ -54,8 +54,8 @@ impl Holds {
         index.is_some_and(|index| holds.swap_remove(index).era == era)
     }
 
-    /// Whether the steps of transactions across shards must wait.
-    pub(crate) fn delays_transactions(&self) -> bool {
+    /// Whether writes, and the steps of transactions across shards, must wait.
+    pub(crate) fn delays_writes(&self) -> bool {
         self.0.lock().iter().any(Hold::is_active)
     }
 }

@@ -57,7 +57,7 @@ pub(super) fn write<W: io::Write>(
 ) -> io::Result<W> {
     let ks = &core.ks;
     let databases = if only.is_some() { 0 } else { ks.databases() };
-    let mut writer = dump::start_file(target, out, clock::cluster_ms(core), earlier_server, None)?;
+    let mut writer = dump::start_file(target, out, clock::cluster_ms(core), earlier_server, &[])?;
 
     let mut functions = Vec::new();
     let libraries = ks.system.table(Table::Libraries).iter();

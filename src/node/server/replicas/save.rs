@@ -4,9 +4,10 @@
 //! except for asynchronous writes that its group cannot commit.
 
 use std::io::{self, Write};
+use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::mpsc;
+use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::{Duration, Instant};
 
 use pontoon_common::background;
@@ -23,6 +24,8 @@ use crate::limits::REPLICA_SORT_MAX;
 
 /// How long a member's save waits for the other members. Docker allows a stop only ten seconds.
 const GROUP_COMMIT_TIMEOUT: Duration = Duration::from_secs(2);
+/// How often a save that waits for its checkpoint checks the disk.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The auxiliary field in which a save names the server that came before Pontoon, such as
 /// `valkey 80`. That server must also be able to load the saves after a restore of this one.
@@ -53,24 +56,30 @@ pub fn parse_earlier_server(value: &[u8]) -> Option<Loader> {
 /// Fails if earlier writes cannot be committed, or the checkpoint or `out` fails.
 pub fn write_checkpoint(
     server: &Server,
-    (loader, group_id): (Loader, Option<String>),
+    (loader, fields): (Loader, Vec<(&'static str, String)>),
     out: &mut dyn Write,
     in_background: bool,
     (has_snapshot, is_cancelled): (&dyn Fn(), &AtomicBool),
 ) -> io::Result<()> {
     wait_for_commit(server)?;
     let source = server.replicas.source()?;
-    let scratch = server.replicas.scratch(server)?;
+    let scratch = Arc::new(server.replicas.scratch(server)?);
+    scratch.check_not_full()?;
 
     let (done, result) = mpsc::channel();
     let mut core = server.engine.lock();
-    let done = Box::new(move |made| drop(done.send(made)));
+    // The store may still write to the directory after this save has given up.
+    let kept_scratch = scratch.clone();
+    let done = Box::new(move |made| {
+        drop(kept_scratch);
+        let _ = done.send(made);
+    });
     source.checkpoints.begin(&scratch.checkpoint(), done);
     saves::reset_changes(&mut core);
     report_saved_indexes(&core);
     let mut format = Format {
         earlier_server: Some(loader),
-        group_id,
+        fields,
         target: Dialect::default().into(),
         compress: true,
         now_ms: clock::cluster_ms(&core),
@@ -78,7 +87,14 @@ pub fn write_checkpoint(
     };
     drop(core);
     has_snapshot();
-    result.recv().map_err(io::Error::other)??;
+
+    // On a full disk, the store waits until there is room.
+    loop {
+        match result.recv_timeout(POLL_INTERVAL) {
+            Err(RecvTimeoutError::Timeout) => scratch.check_not_full()?,
+            made => break made.map_err(io::Error::other)?.map(drop)?,
+        }
+    }
 
     if in_background {
         background::lower_priority(background::NICENESS);

@@ -62,6 +62,14 @@ impl Scratch {
         Ok(())
     }
 
+    /// Fails if the disk has no room even for the store's own writes.
+    pub(crate) fn check_not_full(&self) -> io::Result<()> {
+        if self.disk.get() == Space::Full {
+            return Err(io::Error::other("the disk is full"));
+        }
+        Ok(())
+    }
+
     /// Appends to the temporary file `name`, which is created if necessary, and returns its path.
     /// The file may be encrypted, so read it with [`pontoon_disk_key::file::Reader`].
     pub(crate) fn append(&self, name: &str, bytes: &[u8]) -> io::Result<PathBuf> {

@@ -340,7 +340,7 @@ fn dump(primary: &Primary, dialect: Dialect, compress: bool) -> (Vec<u8>, Featur
     let dump = Dump::survey(&rows, &scratch, 500, &mut file).unwrap();
     let format = Format {
         earlier_server: None,
-        group_id: None,
+        fields: Vec::new(),
         target: dialect.into(),
         compress,
         now_ms: 0,

@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use tokio::runtime::Handle;
 use tokio::signal::unix::{SignalKind, signal};
 
-use pontoon_migrate::import::Signals;
+use pontoon_migrate::import::{Options, Signals};
 
 /// Calls `handler` in another thread when a shutdown signal arrives. Such signals no longer kill
 /// the process once this returns. The returned runtime lasts until the signal arrives.
@@ -30,22 +30,34 @@ pub(crate) fn on_shutdown(handler: impl FnOnce() + Send + 'static) -> anyhow::Re
 }
 
 /// Sets `was_interrupted` and `signals.stop` on a shutdown signal. Sets `signals.cut_over` on
-/// SIGUSR1 or, with `follow` on a terminal, when the user presses Enter.
+/// SIGUSR1 or, with `follow` on a terminal, when the user presses Enter. SIGUSR2, with which the
+/// console cancels an import, is like a shutdown signal but also discards the checkpoint.
 pub(super) fn listen(
     signals: &Signals,
     was_interrupted: Arc<AtomicBool>,
-    follow: bool,
+    options: &Options,
 ) -> anyhow::Result<()> {
+    let follow = options.follow;
     let stop = signals.stop.clone();
-    let runtime = on_shutdown(move || {
+    let interrupt = move || {
         was_interrupted.store(true, Relaxed);
         stop.store(true, Relaxed);
-    })?;
-
-    let mut usr1 = {
-        let _guard = runtime.enter();
-        signal(SignalKind::user_defined1())?
     };
+    let runtime = on_shutdown(interrupt.clone())?;
+
+    let register = |kind| {
+        let _guard = runtime.enter();
+        signal(kind)
+    };
+    let mut usr2 = register(SignalKind::user_defined2())?;
+    let leftovers = options.leftovers.clone();
+    runtime.spawn(async move {
+        usr2.recv().await;
+        leftovers.abandon();
+        interrupt();
+    });
+
+    let mut usr1 = register(SignalKind::user_defined1())?;
     let cut_over = signals.cut_over.clone();
     runtime.spawn(async move {
         usr1.recv().await;

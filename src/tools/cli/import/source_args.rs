@@ -77,7 +77,7 @@ pub(super) struct LiveArgs {
     /// How to read a running server
     #[arg(long, value_enum, default_value_t)]
     method: Method,
-    /// Confirm that no client writes during the final pass, if a scanned source cannot show it
+    /// Confirm that the writers have stopped, if a scanned source cannot show it or be paused
     #[arg(long)]
     writers_stopped: bool,
     /// Connect to TO where a cluster or Sentinel announces FROM (both host:port); repeatable

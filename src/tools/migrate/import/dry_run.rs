@@ -163,11 +163,12 @@ impl Preview {
             let mut files = Files::open(options)?;
             files.survey(false)?;
             self.source_bytes = files.size();
-            let found = files.read(now, &mut |item| {
+            let (found, definitions) = files.read(now, &mut |item| {
                 self.add(item, now, &progress);
                 Ok(())
             })?;
             self.report.merge(found);
+            self.report.notes.extend(definitions.summary("would be"));
             self.report.skip_indexes();
         }
         Ok(())

@@ -5,6 +5,7 @@
 //! **Invariant**: --flush empties the service only after every file has been read once.
 
 mod aof;
+mod indexes;
 mod input;
 mod libraries;
 pub(super) mod manifest;
@@ -21,6 +22,7 @@ use pontoon_psync::Conn;
 use pontoon_term::progress::grouped;
 
 use self::aof::{Entry, Extent, Trailer, Until};
+use self::indexes::Definitions;
 use self::input::{Input, Part};
 use self::replay::{Plan, Replay};
 use super::options::Options;
@@ -109,8 +111,10 @@ impl Files {
     }
 
     /// Passes to `visit` the items that a server would hold after loading the files at the time
-    /// `now`, including expired keys. The returned report describes the files themselves.
-    pub(crate) fn read(&self, now: u64, visit: Visit<'_>) -> anyhow::Result<Report> {
+    /// `now`, including expired keys. Returns a report on the files themselves, and the search
+    /// indexes of those without commands. A command might have changed or dropped an index.
+    pub(crate) fn read(&self, now: u64, visit: Visit<'_>) -> anyhow::Result<(Report, Definitions)> {
+        let mut definitions = Definitions::default();
         let mut report = Report::new(String::new());
         report.notes.clone_from(&self.notes);
         for (input, survey) in &self.inputs {
@@ -119,6 +123,7 @@ impl Files {
                     let known = survey.as_ref().map(|survey| &survey.extents[index]);
                     let until = known.map_or(Until::NoCommand, |e| Until::Offset(e.complete));
                     let extent = aof::walk(part, until, &mut |entry| match entry {
+                        Entry::Item(item) if definitions.take(&item) => Ok(()),
                         Entry::Item(item) => visit(item),
                         Entry::Command(..) => Ok(()),
                     })?;
@@ -141,7 +146,7 @@ impl Files {
             }
             replay.finish()?;
         }
-        Ok(report)
+        Ok((report, definitions))
     }
 
     /// Returns the total size of the files on disk, in bytes. A pipe counts as 0.
@@ -220,8 +225,10 @@ fn load(
         target.item(item, now, &mut samples, report)
     });
     drop(meter);
-    report.merge(found?);
+    let (found, definitions) = found?;
+    report.merge(found);
     target.finish(report)?;
+    definitions.create(target.conn(0), report);
 
     let evicted = evicted_keys(&mut target)?.saturating_sub(evicted_before);
     if evicted > 0 {

@@ -34,9 +34,16 @@ pub struct Changes {
     pub(crate) keys: u64,
     /// Whether the service holds a checkpoint from which the import can resume.
     pub(crate) is_resumable: bool,
+    /// Whether the import has ended for good, although it may have saved a checkpoint.
+    pub(crate) is_abandoned: bool,
 }
 
 impl Leftovers {
+    /// Makes a live import delete its checkpoint when it stops.
+    pub fn abandon(&self) {
+        self.lock().is_abandoned = true;
+    }
+
     /// While the result is held, the import sends no further key.
     pub fn lock(&self) -> MutexGuard<'_, Changes> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
@@ -47,6 +54,15 @@ impl Changes {
     /// Whether the import has left the service as it was.
     pub fn is_empty(&self) -> bool {
         !(self.was_flushed || self.has_started || self.is_resumable || self.keys > 0)
+    }
+
+    /// Whether the service may hold a checkpoint key from which no import will resume.
+    pub(crate) fn has_useless_checkpoint(&self) -> bool {
+        if self.is_resumable {
+            self.is_abandoned
+        } else {
+            self.has_started
+        }
     }
 
     /// Adds the state of the service and the remedy to the `cause` of an interruption.
@@ -63,7 +79,7 @@ impl Changes {
         let cause = format!("{cause:#}");
         // The errors after which an import cannot resume say so by advising this flag.
         let must_start_over = cause.contains("--flush");
-        let can_resume = self.is_resumable && !must_start_over;
+        let can_resume = self.is_resumable && !self.is_abandoned && !must_start_over;
 
         let remedy = match (audience, can_resume, existing_data) {
             (Audience::Console, true, _) => {

@@ -17,7 +17,6 @@
 
 mod apply;
 mod compare;
-mod control;
 mod cutover;
 mod follower;
 mod heartbeat;
@@ -41,17 +40,37 @@ use pontoon_keyspace::IMPORT;
 use pontoon_keyspace::rdb::Item;
 use pontoon_psync::{Conn, ImportCheckpoint, Uri};
 
-use self::control::Control;
 use self::indexes::Indexes;
 use self::session::COPYING;
 use self::topology::Topology;
 use super::options::{Method, Options, Signals};
 use super::report::Report;
+use crate::read::control::{self, Control, Info};
 use crate::service::ONLY_DATABASE_0;
 use crate::shards::{Shards, owner};
 
 /// Imports a running server, all shards of its cluster, or the primary that a Sentinel names.
 pub(crate) fn run(
+    options: &Options,
+    uri: &Uri,
+    service: Conn,
+    signals: &Signals,
+) -> anyhow::Result<Report> {
+    let result = import(options, uri, service, signals);
+    if result.is_err() && options.leftovers.lock().has_useless_checkpoint() {
+        // If the service is unreachable, the key expires by itself.
+        let _ = delete_checkpoint(options);
+    }
+    result
+}
+
+fn delete_checkpoint(options: &Options) -> anyhow::Result<()> {
+    let shards = Shards::discover(&options.service, &mut options.service.open()?)?;
+    let mut holder = shards.open(owner(IMPORT, shards.count()))?;
+    holder.ask(&[b"DEL", IMPORT]).map(drop)
+}
+
+fn import(
     options: &Options,
     uri: &Uri,
     mut service: Conn,
@@ -71,6 +90,7 @@ pub(crate) fn run(
     connections
         .iter_mut()
         .try_for_each(crate::clock::check_cluster_time)?;
+    check_other_service(&topology, &mut connections)?;
 
     let holder = &mut connections[owner(IMPORT, shards.count())];
     if let Some(checkpoint) = checkpoint(options, holder)? {
@@ -104,6 +124,30 @@ pub(crate) fn run(
             scanner::run(&topology, &shards, signals, read_first, report)
         }
     }
+}
+
+/// Fails if the source is the service itself, at whatever address. The import would then follow its
+/// own deletions.
+fn check_other_service(topology: &Topology<'_>, service: &mut [Conn]) -> anyhow::Result<()> {
+    let own = service.iter_mut().map(control::identity);
+    let own = own.collect::<anyhow::Result<Vec<_>>>()?;
+
+    for node in &topology.nodes {
+        let mut source = topology.connect_until_stopped(&node.uri)?;
+        let is_own = match control::identity(&mut source)? {
+            None if Info::read(&mut source, "server")?.is_empty() => {
+                control::leads_to(&mut source, service)?
+            }
+            None => false,
+            identity => own.contains(&identity),
+        };
+        ensure!(
+            !is_own,
+            "the source {} is the service itself; give the address of another server",
+            node.uri.shown()
+        );
+    }
+    Ok(())
 }
 
 /// Fails if the source has keys in another database.

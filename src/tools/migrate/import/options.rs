@@ -26,8 +26,9 @@ pub struct Options {
     pub existing_data: ExistingData,
     /// Keep following a running source until [`Signals::cut_over`] is set.
     pub follow: bool,
-    /// How long the source's writers stay paused after the cut-over; 0 = do not pause.
-    pub pause_seconds: u32,
+    /// How long the source's writers stay paused after the cut-over; 0 = do not pause. `None` stops
+    /// them for good.
+    pub pause_seconds: Option<u32>,
     pub connection: SourceOptions,
     pub live: LiveOptions,
     /// The minimum number of values to compare at the end.
@@ -123,7 +124,7 @@ pub enum ExistingData {
 #[derive(Default)]
 pub struct LiveOptions {
     pub method: Method,
-    /// Whether the user has confirmed that no client writes to the source during the final SCAN.
+    /// Whether the user has confirmed that no client writes to a scanned source any more.
     pub writers_stopped: bool,
     pub source_address_map: Vec<AddressMapping>,
     /// The primary to import, if the source is a Sentinel that monitors several.

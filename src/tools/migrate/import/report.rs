@@ -59,6 +59,8 @@ pub struct Report {
     pub(crate) compared: Option<ComparisonResult>,
     /// Seconds for which the source's writers were left paused.
     pub(crate) paused_s: u32,
+    /// How the source is kept from accepting writes after the cut-over.
+    pub(crate) source_state: Option<String>,
 }
 
 /// The result of comparing the source with the service.
@@ -102,6 +104,7 @@ impl Report {
             left_out: BTreeMap::new(),
             compared: None,
             paused_s: 0,
+            source_state: None,
         }
     }
 
@@ -264,6 +267,16 @@ impl Report {
         }
     }
 
+    /// Takes the key counts of a resumed import from the comparison, because an earlier process has
+    /// copied the keys. With --merge, the service has more keys than those of the source.
+    pub(crate) fn count_resumed_keys(&mut self) {
+        if let Some(compared) = self.compared.as_ref().filter(|_| self.resumed_at.is_some()) {
+            let counts = compared.databases.iter();
+            let counts = counts.map(|&(db, expected, found, _)| (db, expected.min(found)));
+            self.keys = counts.filter(|(_, keys)| *keys > 0).collect();
+        }
+    }
+
     /// Returns the total number of keys, changes and other items that were not imported.
     pub(crate) fn unapplied(&self) -> u64 {
         self.skipped_count + self.left_out.values().sum::<u64>()
@@ -355,10 +368,8 @@ impl Report {
             [] => text += "\nresult: complete",
             problems => text += &format!("\nresult: INCOMPLETE\n  {}", problems.join("\n  ")),
         }
-        if self.paused_s > 0 {
-            let seconds = self.paused_s;
-            text +=
-                &format!("\nthe source's writers are paused for {seconds} s: switch them over now");
+        if let Some(state) = &self.source_state {
+            text += &format!("\npoint the clients to the service now; {state}");
         }
         text
     }
@@ -441,6 +452,7 @@ impl Report {
             "clean": self.is_clean(),
             "problems": self.problems(),
             "source_paused_seconds": self.paused_s,
+            "source_state": self.source_state,
             "seconds": self.started.elapsed().as_secs_f64(),
         })
     }

@@ -156,7 +156,8 @@ pub(super) fn clients(exec: &Exec<'_>, text: &mut String) {
 
 pub(super) fn persistence(exec: &Exec<'_>, text: &mut String) {
     let raft_stats = (exec.server.facts)();
-    field(text, "loading", u8::from(exec.core.role == Role::Loading));
+    let is_loading = exec.core.role == Role::Loading;
+    process_field(exec, text, "loading", u8::from(is_loading));
     field(text, "async_loading", 0);
     zeros(
         text,

@@ -13,10 +13,10 @@ use std::time::{Duration, Instant};
 use pontoon_keyspace::IMPORT;
 use pontoon_psync::Conn;
 
-use super::control::{self, Counts, Scan};
 use super::session::{Follow, Session};
 use crate::import::report::ComparisonResult;
 use crate::import::verify::{self, BATCH_KEYS, KeyState};
+use crate::read::control::{self, Counts, Scan};
 
 /// Time budget for comparing values. Until it is used up, the comparison continues even if it
 /// already has the number of values that `--samples` requests.

@@ -1,11 +1,12 @@
 //! The end of a live import: following until the cut-over, catching up, and comparing.
 //!
 //! **Invariants.** An import is reported as complete only if the service was up to date with every
-//! shard, and no client wrote to any shard during the comparison. The source's writers are left
-//! paused only if the import is complete.
+//! shard, and no client wrote to any shard during the comparison. With --follow, the source must
+//! also be kept from accepting later writes, unless the user vouches for its writers. They are left
+//! stopped only if the import is complete.
 
+use std::collections::BTreeSet;
 use std::sync::atomic::Ordering::Relaxed;
-use std::time::Duration;
 
 use anyhow::bail;
 
@@ -14,7 +15,7 @@ use pontoon_term::progress::Progress;
 
 use super::compare;
 use super::indexes::Indexes;
-use super::pause::Pause;
+use super::pause::{ENDLESS_SECONDS, Pause};
 use super::session::{Follow, Session, Shard};
 use crate::import::options::Signals;
 use crate::import::report::Report;
@@ -40,11 +41,12 @@ pub(crate) fn run<'a, F: Follow<'a>>(
     let mut indexes = Indexes::default();
     if options.follow {
         indexes.copy(followers)?;
+        eprintln!("{}", pontoon_psync::IMPORT_IS_FOLLOWING);
         let progress = Progress::new("changes");
         session.each(followers, |follower| follow(follower, signals, &progress))?;
         drop(progress);
         check_primaries(session, followers)?;
-        if options.pause_seconds > 0 {
+        if options.pause_seconds != Some(0) {
             session.each(followers, F::prepare)?;
             pauses = pause(session, F::NEEDS_PAUSE, &mut report)?;
         }
@@ -62,7 +64,7 @@ pub(crate) fn run<'a, F: Follow<'a>>(
         let mut compared = compare::run(session, followers)?;
         let mut is_repairable = false;
         if compared.is_equal() {
-            for (pause, follower) in pauses.iter().zip(followers.iter_mut()) {
+            for (pause, follower) in pauses.iter_mut().zip(followers.iter_mut()) {
                 pause.extend(&mut follower.shard().control)?;
             }
         } else {
@@ -89,12 +91,13 @@ pub(crate) fn run<'a, F: Follow<'a>>(
 
     // Every shard has the same function libraries, so report the largest count instead of the sum.
     let mut functions = 0;
-    for mut follower in all {
+    for follower in followers.iter_mut() {
         let part = std::mem::replace(&mut follower.shard().report, Report::new(String::new()));
         functions = functions.max(part.functions);
         report.merge(part);
     }
     report.functions = functions;
+    report.count_resumed_keys();
     indexes.report(&mut report);
     report.unverified.sort();
     report.unverified.dedup();
@@ -103,10 +106,34 @@ pub(crate) fn run<'a, F: Follow<'a>>(
     // pause for switching clients over.
     session.lease.release();
     if report.is_clean() && !pauses.is_empty() {
-        pauses.into_iter().for_each(Pause::keep);
-        report.paused_s = options.pause_seconds;
+        if let Some(seconds) = options.pause_seconds {
+            pauses.into_iter().for_each(Pause::keep);
+            report.paused_s = seconds;
+            report.source_state = Some(format!("the source's writers are paused for {seconds} s"));
+        } else if let Err(error) = stop_writers(pauses, followers, &mut report) {
+            report.unverified.push(format!("{error:#}"));
+        }
     }
     Ok(report)
+}
+
+/// Keeps every shard of the source from accepting writes, or else none.
+fn stop_writers<'a>(
+    pauses: Vec<Pause>,
+    followers: &mut [impl Follow<'a>],
+    report: &mut Report,
+) -> anyhow::Result<()> {
+    for (pause, follower) in pauses.iter().zip(followers.iter_mut()) {
+        pause.make_endless(&mut follower.shard().control)?;
+    }
+
+    let mut states = BTreeSet::new();
+    for (pause, follower) in pauses.into_iter().zip(followers) {
+        states.insert(pause.refuse_writes(&mut follower.shard().control));
+    }
+    report.paused_s = ENDLESS_SECONDS;
+    report.source_state = Some(Vec::from_iter(states).join("; on another shard, "));
+    Ok(())
 }
 
 /// Applies a shard's changes to the service until the user requests the cut-over.
@@ -126,16 +153,16 @@ fn follow<'a>(
 }
 
 /// Pauses the writers of every shard, and returns the pauses in shard order. If any shard refuses,
-/// no shard stays paused; this is an error if `is_required`, and otherwise a warning.
+/// no shard stays paused; this is an error if `is_required`, and otherwise makes the import
+/// incomplete unless the user has confirmed that the writers are stopped.
 fn pause(
     session: &Session<'_>,
     is_required: bool,
     report: &mut Report,
 ) -> anyhow::Result<Vec<Pause>> {
     let topology = session.topology;
-    let full = Duration::from_secs(topology.options.pause_seconds.into());
     let pauses = topology.parallel(&topology.nodes, |_, node| {
-        Pause::begin(topology.connect(&node.uri)?, full)
+        Pause::begin(topology.connect(&node.uri)?, topology.options.pause_seconds)
     })?;
 
     match pauses.into_iter().collect() {
@@ -150,6 +177,11 @@ fn pause(
             );
             eprintln!("warning: {note}");
             report.note(note);
+            if !topology.options.live.writers_stopped {
+                let problem = "the source cannot be paused, and may still accept writes; stop its \
+                               writers, and confirm that with --writers-stopped";
+                report.unverified.push(problem.into());
+            }
             Ok(Vec::new())
         }
     }

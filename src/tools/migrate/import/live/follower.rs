@@ -8,6 +8,7 @@
 //! - The checkpoint's offset does not advance during a resync.
 //! - A change that cannot be applied is counted in the report, the service's INFO and the
 //!   checkpoint.
+//! - With --merge, only the keys and libraries that a change names are changed.
 //! - Each shard changes only the keys of its own hash slots, so the shards need no common order.
 
 use std::time::{Duration, Instant};
@@ -250,6 +251,16 @@ impl<'a> Follower<'a> {
 
     /// Adds a change to the batch, unless a resync will copy its keys from the source instead.
     fn accept(&mut self, mut change: Change) -> anyhow::Result<()> {
+        if let Some(what) = dropped(&change.words) {
+            let key = change.words.get(1).map_or(&[][..], Vec::as_slice);
+            self.shard.report.dropped(change.db, key, what);
+        }
+        if has_no_effect(&change.words) {
+            return Ok(());
+        }
+
+        rewrite(&mut change.words);
+        self.check_merge(&change)?;
         if let Some(slots) = &self.shard.node.slots {
             match requests::shard_effect(&change) {
                 Some(ShardEffect::Flush(db)) => return self.delete_slots(db, slots),
@@ -261,15 +272,6 @@ impl<'a> Follower<'a> {
             }
         }
 
-        if let Some(what) = dropped(&change.words) {
-            let key = change.words.get(1).map_or(&[][..], Vec::as_slice);
-            self.shard.report.dropped(change.db, key, what);
-        }
-        if has_no_effect(&change.words) {
-            return Ok(());
-        }
-
-        rewrite(&mut change.words);
         requests::make_repeatable(&mut change.words);
         if requests::only_defines_index(&change) {
             self.shard.report.source_has_indexes = true;
@@ -306,6 +308,22 @@ impl<'a> Follower<'a> {
 
         self.batch_len += change.words.iter().map(Vec::len).sum::<usize>();
         self.batch.push(change);
+        Ok(())
+    }
+
+    /// Ends a merge at a change that would also affect the service's own data. Skipping it would
+    /// apply later changes to values that the source no longer has.
+    fn check_merge(&self, change: &Change) -> anyhow::Result<()> {
+        let options = self.shard.session.topology.options;
+        if options.merges() && requests::affects_unnamed_data(change) {
+            // A resumed import would meet the same change.
+            options.leftovers.abandon();
+            bail!(
+                "the source has run {}, which was not applied because it would also affect the \
+                 service's own data; the source's earlier keys remain in the service",
+                change.words[0].to_ascii_uppercase().escape_ascii()
+            );
+        }
         Ok(())
     }
 

@@ -18,10 +18,10 @@ use pontoon_psync::Conn;
 use pontoon_resp::Value;
 
 use self::definition::Definition;
-use super::control::Control;
 use super::session::Follow;
 use crate::import::report::Report;
 use crate::import::snapshot::Visit;
+use crate::read::control::Control;
 use crate::read::reply::{ask_optional, error_code};
 use crate::service::select_database;
 

@@ -18,9 +18,9 @@ use pontoon_psync::{Conn, IO_TIMEOUT};
 use pontoon_resp::number::parse_u64;
 use pontoon_resp::{Value, parse_value};
 
-use super::control::{Control, Info};
 use super::requests::KeyName;
 use super::topology::{Node, Topology};
+use crate::read::control::{Control, Info};
 use crate::read::reply::{ask_optional, read_optional_reply, text};
 
 /// Maximum memory for one set of key names, in bytes. If a set overflows, the whole shard is read

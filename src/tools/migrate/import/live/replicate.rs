@@ -16,7 +16,6 @@ use pontoon_keyspace::rdb::{Item, Reader};
 use pontoon_keyspace::types::Limits;
 use pontoon_psync::{Checkpoint, Conn, ImportCheckpoint, Source, SyncReply};
 
-use super::control::Control;
 use super::cutover;
 use super::follower::Follower;
 use super::session::{Session, Shard, layout};
@@ -28,6 +27,7 @@ use crate::import::snapshot::{UNREADABLE, load, read_through};
 use crate::import::spool::{SPOOL_FAILED, spool};
 use crate::import::target::Target;
 use crate::import::verify::Samples;
+use crate::read::control::Control;
 use crate::read::reply::is_transient;
 use crate::shards::Shards;
 
@@ -200,8 +200,14 @@ pub(crate) fn resume(
     checkpoint: ImportCheckpoint,
     mut report: Report,
 ) -> anyhow::Result<Report> {
+    let placement = service.checksum()?;
+    let was_merge = checkpoint.layout == layout(topology, placement, true);
     ensure!(
-        checkpoint.layout == layout(topology, service.checksum()?)
+        !was_merge || topology.options.merges(),
+        "the interrupted import kept the service's own data; resume it with --merge"
+    );
+    ensure!(
+        (was_merge || checkpoint.layout == layout(topology, placement, false))
             && checkpoint.shards.len() == topology.nodes.len(),
         "the service's or the source's shards are not those of the interrupted import; --flush \
          empties the service and starts over"

@@ -121,6 +121,23 @@ pub(crate) fn shard_effect(change: &Change) -> Option<ShardEffect> {
     })
 }
 
+/// Whether a change deletes or moves keys or libraries without naming them, so that it would also
+/// affect those that --merge has kept. Call this after [`pontoon_psync::rewrite`].
+pub(crate) fn affects_unnamed_data(change: &Change) -> bool {
+    match &change.words[..] {
+        [name, verb, ..] if is(name, "cluster") => is(verb, "flushslot"),
+        [name, verb, _, policy] if is(name, "function") => {
+            is(verb, "restore") && is(policy, "flush")
+        }
+        [name, verb, ..] if is(name, "function") => is(verb, "flush"),
+        [name, _, _, ..] if is(name, "ft.dropindex") => true,
+        [name, ..] => ["flushall", "flushdb", "swapdb", "ft.drop"]
+            .iter()
+            .any(|other| is(name, other)),
+        [] => false,
+    }
+}
+
 /// Adds REPLACE to FUNCTION LOAD and FUNCTION RESTORE, which can arrive twice: every shard of a
 /// cluster sends them, and a resumed import replays the changes since its checkpoint. This is safe
 /// because the source replicates only commands that succeeded. FT.ALIASADD can arrive twice too.
@@ -282,6 +299,28 @@ mod tests {
                 effect,
                 "{line}"
             );
+        }
+    }
+
+    #[test]
+    fn changes_of_unnamed_data_are_recognized() {
+        for (line, expected) in [
+            ("FLUSHALL ASYNC", true),
+            ("SWAPDB 0 1", true),
+            ("CLUSTER FLUSHSLOT 7", true),
+            ("FUNCTION FLUSH", true),
+            ("FUNCTION RESTORE dump FLUSH", true),
+            ("FUNCTION LOAD REPLACE flush", false),
+            ("FT.DROPINDEX index DD", true),
+            ("FT.DROPINDEX index", false),
+            ("DEL flushall", false),
+        ] {
+            let change = Change {
+                db: 0,
+                words: line.split(' ').map(Vec::from).collect(),
+                within: false,
+            };
+            assert_eq!(affects_unnamed_data(&change), expected, "{line}");
         }
     }
 

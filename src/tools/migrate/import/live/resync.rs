@@ -20,11 +20,11 @@ use pontoon_keyspace::rdb::file::Key;
 use pontoon_psync::Change;
 use pontoon_resp::Value;
 
-use super::control::{Control, Info};
 use super::requests::{KeyName, keys_of};
 use crate::import::report::Report;
 use crate::import::target::Target;
 use crate::import::verify::decode;
+use crate::read::control::{Control, Info};
 
 /// Maximum memory for the names of stale keys, in bytes. Exceeding it fails the import.
 const STALE_BYTES_MAX: usize = 512 * 1024 * 1024;

@@ -24,7 +24,6 @@ use pontoon_keyspace::rdb::{Item, Value};
 use pontoon_module::ValueType;
 use pontoon_term::progress::{Progress, grouped};
 
-use super::control::{self, Control, Scan};
 use super::cutover;
 use super::notifications::{CallCounts, Coverage, Feed, KeySet};
 use super::requests::KeyName;
@@ -33,12 +32,11 @@ use super::topology::{Node, TICK, Topology};
 use crate::import::options::Signals;
 use crate::import::report::Report;
 use crate::import::verify::Samples;
+use crate::read::control::{self, Control, SCAN_KEYS, Scan};
 use crate::read::fetched::Fetched;
 use crate::read::reply::read_optional_reply;
 use crate::shards::Shards;
 
-/// The COUNT argument of SCAN, and the number of changed keys that are copied per batch.
-const SCAN_KEYS: usize = 1024;
 /// Maximum number of changed keys to copy per key scanned, so that the scan finishes even under
 /// constant writes.
 const CHANGES_PER_KEY_MAX: usize = 4;
@@ -81,7 +79,7 @@ pub(crate) fn run(
         let used = topology.parallel(&topology.nodes, |_, node| {
             let mut control = Control::new(topology.connect_until_stopped(&node.uri)?)?;
             let mut used = BTreeSet::new();
-            walk(&mut control, &mut |db, _, _| {
+            control.walk(&mut |db, _, _| {
                 used.insert(db);
                 Ok(())
             })?;
@@ -116,7 +114,7 @@ pub(crate) fn survey(
     visit: &mut dyn FnMut(Item) -> anyhow::Result<()>,
 ) -> anyhow::Result<Vec<String>> {
     let mut control = Control::new(topology.connect(&node.uri)?)?;
-    walk(&mut control, &mut |db, key, fetched| {
+    control.walk(&mut |db, key, fetched| {
         if let Fetched::Present {
             dropped: Some(what),
             ..
@@ -154,21 +152,6 @@ fn dump_note(control: &Control) -> Option<String> {
     Some(format!(
         "values are read with plain commands, because DUMP is refused ({error:.200})"
     ))
-}
-
-/// Receives a key's database and name, and the result of reading it.
-type Visit<'a> = &'a mut dyn FnMut(u32, &[u8], Fetched) -> anyhow::Result<()>;
-
-/// Scans all databases of the source and passes each key to `visit`. As with any SCAN, a key may
-/// appear twice, and a key that is created during the scan may be missed.
-fn walk(control: &mut Control, visit: Visit<'_>) -> anyhow::Result<()> {
-    for db in control.databases()?.into_keys() {
-        let mut scan = Scan::new(db, SCAN_KEYS);
-        while let Some(keys) = scan.page(&mut control.conn).context("at the source")? {
-            control.fetch(db, &keys, &mut |key, fetched| visit(db, key, fetched))?;
-        }
-    }
-    Ok(())
 }
 
 /// A reading of the source's write activity. If two readings are equal, no write was detected

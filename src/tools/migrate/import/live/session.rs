@@ -13,13 +13,13 @@ use anyhow::{Context, bail, ensure};
 use pontoon_keyspace::IMPORT;
 use pontoon_psync::{Checkpoint, Conn, ImportCheckpoint, ReplOffset};
 
-use super::control::{Control, Scan};
 use super::lease::Lease;
 use super::requests::KeyName;
 use super::topology::{Node, Topology};
 use crate::clock::ClusterTime;
 use crate::import::report::Report;
 use crate::import::target::Target;
+use crate::read::control::{Control, Scan};
 use crate::service::check_databases;
 use crate::shards::Shards;
 
@@ -176,7 +176,8 @@ impl<'a> Session<'a> {
         let Some(shards) = positions.into_iter().map(shard).collect() else {
             return Ok(());
         };
-        let layout = layout(self.topology, self.placement);
+        let merges = self.topology.options.merges();
+        let layout = layout(self.topology, self.placement, merges);
         let checkpoint = ImportCheckpoint { layout, shards }.text();
         self.write_checkpoint(target, checkpoint.as_bytes())?;
         self.topology.options.leftovers.lock().is_resumable = true;
@@ -226,10 +227,12 @@ impl<'a> Session<'a> {
     }
 }
 
-/// Returns the checksum that ties a checkpoint to the shards of both sides. One shard of the service
-/// holds the checkpoint, which would be wrong for another that has been restored since.
-pub(crate) fn layout(topology: &Topology<'_>, placement: Option<u64>) -> Option<u64> {
+/// Returns the checksum that ties a checkpoint to the shards of both sides, and to whether the
+/// import `merges`. One shard of the service holds the checkpoint, which would be wrong for another
+/// that has been restored since.
+pub(crate) fn layout(topology: &Topology<'_>, placement: Option<u64>, merges: bool) -> Option<u64> {
     let checksums = topology.layout().into_iter().chain(placement);
+    let checksums = checksums.chain(merges.then_some(1));
     checksums.reduce(u64::wrapping_add)
 }
 

@@ -14,9 +14,9 @@ use anyhow::{Context, bail, ensure};
 use pontoon_psync::{Conn, Uri};
 use pontoon_resp::Value;
 
-use super::control::Control;
 use super::slots::{self, Member, Slots};
 use crate::import::options::Options;
+use crate::read::control::Control;
 use crate::read::reply::{RESHARDED, ask_optional, field, text};
 use crate::shards::{CAPA_SHARDS, open_shard};
 

@@ -13,11 +13,18 @@ use pontoon_psync::Conn;
 use pontoon_resp::Value;
 
 use crate::read::fetch::{Fetcher, Sink};
+use crate::read::fetched::Fetched;
 use crate::read::large::DUMP_LEN_MAX;
 use crate::read::reply::{RESHARDED, ask_optional, error_code, field, text};
 
 /// Maximum number of databases to probe with SELECT on a server whose INFO does not list them.
 const PROBED_DATABASES_MAX: u32 = 16 * 1024;
+
+/// The COUNT argument of SCAN, and the number of changed keys that are copied per batch.
+pub(crate) const SCAN_KEYS: usize = 1024;
+
+/// The cluster ID that every `pontoon server` reports.
+const SERVER_CLUSTER_ID: &str = "server";
 
 /// A reply to INFO.
 pub(crate) struct Info(String);
@@ -28,9 +35,13 @@ impl Info {
     }
 
     /// Reads one section of INFO. The result is empty if the server refuses the command.
-    fn read(conn: &mut Conn, section: &str) -> anyhow::Result<Info> {
+    pub(crate) fn read(conn: &mut Conn, section: &str) -> anyhow::Result<Info> {
         let reply = ask_optional(conn, &[b"INFO", section.as_bytes()])?;
         Ok(Info::new(&reply.unwrap_or(Value::Null)))
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.0.is_empty()
     }
 
     fn fields(&self) -> impl Iterator<Item = (&str, &str)> {
@@ -76,6 +87,38 @@ fn number_in(attributes: &str, name: &str) -> Option<u64> {
         .1
         .parse()
         .ok()
+}
+
+/// Returns what identifies a Pontoon service or shard, or `None` for any other server.
+pub(crate) fn identity(server: &mut Conn) -> anyhow::Result<Option<String>> {
+    let identity = match Info::read(server, "pontoon")?.get("cluster_id") {
+        Some(SERVER_CLUSTER_ID) => Info::read(server, "server")?.get("run_id").map(Into::into),
+        cluster_id => cluster_id.map(Into::into),
+    };
+    Ok(identity)
+}
+
+/// Whether `source` is a connection to one of the servers in `service`. This is for a source that
+/// refuses INFO, because every user may name its connection with HELLO.
+pub(crate) fn leads_to(source: &mut Conn, service: &mut [Conn]) -> anyhow::Result<bool> {
+    let name = format!("pontoon-import-{:x}", rand::random::<u64>());
+    if source
+        .ask(&[b"HELLO", b"2", b"SETNAME", name.as_bytes()])
+        .is_err()
+    {
+        return Ok(false);
+    }
+
+    for shard in service {
+        let clients = shard.ask(&[b"CLIENT", b"LIST"]).context(
+            "cannot tell whether the source is the service itself; allow INFO at the source, or \
+             CLIENT LIST at the service",
+        )?;
+        if text(&clients).contains(&name) {
+            return Ok(true);
+        }
+    }
+    Ok(false)
 }
 
 /// The key counts of a database.
@@ -169,6 +212,9 @@ impl Scan {
         Ok(Some(keys.map(<[u8]>::to_vec).collect()))
     }
 }
+
+/// Receives a key's database and name, and the result of reading it.
+type Visit<'a> = &'a mut dyn FnMut(u32, &[u8], Fetched) -> anyhow::Result<()>;
 
 /// An ordinary client connection to the source, as opposed to the replication connection.
 pub(crate) struct Control {
@@ -265,6 +311,18 @@ impl Control {
         sink: Sink<'_>,
     ) -> anyhow::Result<()> {
         self.fetcher.fetch(&mut self.conn, db, keys, sink)
+    }
+
+    /// Scans all databases and passes each key to `visit`. As with any SCAN, a key may appear
+    /// twice, and a key that is created during the scan may be missed.
+    pub(crate) fn walk(&mut self, visit: Visit<'_>) -> anyhow::Result<()> {
+        for db in self.databases()?.into_keys() {
+            let mut scan = Scan::new(db, SCAN_KEYS);
+            while let Some(keys) = scan.page(&mut self.conn).context("at the source")? {
+                self.fetch(db, &keys, &mut |key, fetched| visit(db, key, fetched))?;
+            }
+        }
+        Ok(())
     }
 }
 
