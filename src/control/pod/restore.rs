@@ -14,7 +14,6 @@ use parking_lot::Mutex;
 use tokio::net::TcpListener;
 use tokio::time::{Instant, sleep};
 
-use pontoon_backup::restore::later_data_warning;
 use pontoon_backup::rules::{self, Installed, Replacement, Report, SavedRules};
 use pontoon_backup::{Error, Repository, events};
 use pontoon_common::{background, data_dir, fs, memory};
@@ -278,6 +277,7 @@ async fn stage(
         member: pod.member(),
         cluster: pod.launch.cluster.clone(),
         rules: rules.clone(),
+        keeps_earlier_rules: false,
         capacity: Some(capacity),
         pair,
     };
@@ -287,12 +287,6 @@ async fn stage(
         shift_expiry: restore.shift_expiry,
         seen: restore.source.seen,
     };
-    if request.seen == 0
-        && let Some(warning) = later_data_warning(repository, request.target).await
-    {
-        tracing::warn!("{warning}");
-    }
-
     let ((done, installed, inventory), slots) =
         restore_shard(repository, request, staging, &node).await?;
     if let Some(damage) = inventory.damage() {

@@ -13,12 +13,12 @@ use xxhash_rust::xxh3::Xxh3Default;
 
 use pontoon_common::transfer::BYTES_HEADER;
 use pontoon_proto::snapshot_chunk::Part as Chunk;
-use pontoon_proto::{ArchivedTo, BaseHeader, Empty, EntriesRequest, SnapshotChunk};
+use pontoon_proto::{ArchivedTo, BaseHeader, Empty, EntriesRequest, SnapshotChunk, disk_key_id};
 use pontoon_wal::{Entry, Id};
 
 use self::part_writer::PartWriter;
 use super::data_size::{DataSize, header};
-use super::manifest::{Kind, LogPosition, Manifest, Part};
+use super::manifest::{Kind, LogPosition, Manifest, Notes, Part};
 use super::{Error, Repository, format, meter, time_of};
 use crate::continuity;
 use crate::inventory::Inventory;
@@ -106,7 +106,10 @@ pub async fn base(repository: &Repository, mut client: Client) -> Result<Manifes
     }
 
     let mut writer = PartWriter::start(repository, header.index, "base", len_max).await?;
-    writer.data = data;
+    writer.notes = Notes {
+        data,
+        has_encrypted_disks: !disk_key_id(&status).is_empty(),
+    };
     if let Err(error) = copy_files(repository, &mut chunks, &mut writer).await {
         writer.discard().await;
         return Err(error);
@@ -406,7 +409,10 @@ async fn archive_from(
         len,
         sha256,
     };
-    writer.data = data;
+    writer.notes = Notes {
+        data,
+        has_encrypted_disks: !disk_key_id(&status).is_empty(),
+    };
     writer.finish(repository, describe).await.map(Some)
 }
 

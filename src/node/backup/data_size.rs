@@ -11,7 +11,6 @@ use tonic::metadata::MetadataMap;
 use pontoon_common::transfer::{DATA_BYTES_HEADER, DATA_LIMIT_HEADER};
 
 use crate::inventory::Inventory;
-use crate::manifest::Manifest;
 use crate::target::Target;
 use crate::{Error, Repository, chain};
 
@@ -21,15 +20,6 @@ pub(crate) struct DataSize {
     pub bytes: u64,
     /// The most bytes that the service could hold; 0 if there was no limit.
     pub limit: u64,
-}
-
-/// A manifest as it is stored.
-#[derive(Serialize, Deserialize)]
-pub(crate) struct Stored<M> {
-    #[serde(flatten)]
-    pub manifest: M,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub data: Option<DataSize>,
 }
 
 /// Reads a number from the headers of a node's response.
@@ -49,14 +39,6 @@ impl DataSize {
         let was_larger = self.limit == 0 || self.limit > limit;
         limit > 0 && was_larger && self.bytes > limit
     }
-}
-
-async fn recorded(repository: &Repository, file: &Manifest) -> Option<DataSize> {
-    let text = repository
-        .kept(&Manifest::name_of(file.number))
-        .await
-        .ok()?;
-    serde_json::from_slice::<Stored<Manifest>>(&text).ok()?.data
 }
 
 /// Checks that `target` in the archive `source` fits into the service whose log has just been
@@ -83,7 +65,7 @@ async fn excess(current: &Repository, source: &Repository, target: Target) -> Op
         .ok()?
         .manifests
         .pop()?;
-    let limit = recorded(current, &newest).await?.limit;
+    let limit = current.notes_of(&newest).await.ok()?.data?.limit;
 
     let inventory = Inventory::read_remains(source, 0).await.ok()?;
     let chain = chain::choose(&inventory, target).ok()?;
@@ -94,9 +76,8 @@ async fn excess(current: &Repository, source: &Repository, target: Target) -> Op
     let files: Vec<_> = chain.files().collect();
     let mut least = u64::MAX;
     for file in files.iter().rev().take(if is_at_end { 1 } else { 2 }) {
-        let size = recorded(source, file)
-            .await
-            .filter(|size| size.exceeds(limit))?;
+        let notes = source.notes_of(file).await.ok()?;
+        let size = notes.data.filter(|size| size.exceeds(limit))?;
         least = least.min(size.bytes);
     }
     Some((least, limit))

@@ -84,10 +84,6 @@ impl Job<'_> {
         let permit = base_permit(self.bases, base).await;
         let takes_base = permit.is_some();
         if let Some(_permit) = permit {
-            if let Some(warning) = crate::probe_store(self.repository).await? {
-                owner.warn(warning).await;
-            }
-
             let started_ms = now_ms();
             let nodes = owner.sources().await?;
             let on_retry = |error: &Error| {

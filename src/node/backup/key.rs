@@ -1,5 +1,5 @@
-//! Encryption keys: each service has one data key, which is stored wrapped (encrypted) by the
-//! administrator's master key.
+//! Encryption keys: each archive has a data key, which is stored wrapped (encrypted) by the
+//! administrator's master key. A rotation of the master key also starts a new data key.
 //!
 //! A wrapped key can be decrypted only with the master key and for the service that it was created
 //! for. Keys are never printed.
@@ -35,15 +35,18 @@ impl MasterKey {
 
     /// Encrypts the data key of `service`, for storage next to its backups.
     pub fn wrap(&self, key: &DataKey, service: &str) -> Result<Vec<u8>, Error> {
-        encrypt(&self.0, &key.0, service).ok_or_else(|| Error::WrongKey(service.into()))
+        let wrapped = encrypt(&self.0, key.0.as_flattened(), service);
+        wrapped.ok_or_else(|| Error::WrongKey(service.into()))
     }
 
     /// Decrypts the data key of `service`. Fails if it was wrapped by another master key or for
     /// another service.
     pub fn unwrap(&self, wrapped: &[u8], service: &str) -> Result<DataKey, Error> {
-        let key = decrypt(&self.0, wrapped, service).and_then(|key| key.try_into().ok());
-        key.map(DataKey)
-            .ok_or_else(|| Error::WrongKey(service.into()))
+        let keys = decrypt(&self.0, wrapped, service).unwrap_or_default();
+        match keys.as_chunks() {
+            (keys @ [_, ..], []) => Ok(DataKey(keys.to_vec())),
+            _ => Err(Error::WrongKey(service.into())),
+        }
     }
 }
 
@@ -68,14 +71,23 @@ fn decrypt(key: &[u8; KEY_LEN], stored: &[u8], owner: &str) -> Option<Vec<u8>> {
     cipher.decrypt(&(*nonce).into(), payload).ok()
 }
 
-/// The key of the private keys in the console's database, which is derived from the master key. A
-/// rotation does not encrypt those again, so it suits only keys that the console can replace.
+/// The key of the secrets in the console's database, which is derived from the master key.
 pub struct DatabaseKey([u8; KEY_LEN]);
 
 impl DatabaseKey {
     pub fn of(master: &MasterKey) -> DatabaseKey {
         let purpose = Sha256::digest("the private keys in the console's database");
-        DatabaseKey(DataKey(master.0).derive(&purpose.into()))
+        DatabaseKey(derive(&master.0, &purpose.into()))
+    }
+
+    /// The key in hexadecimal, so that it can be stored in an archive and outlast a rotation.
+    pub fn to_secret_text(&self) -> String {
+        hex::encode(self.0)
+    }
+
+    /// Reads the result of [`DatabaseKey::to_secret_text`].
+    pub fn parse(text: &str) -> Result<DatabaseKey, Error> {
+        MasterKey::parse(text).map(|key| DatabaseKey(key.0))
     }
 
     /// Encrypts a secret of `owner`. Returns `None` if it is too long for AES-GCM.
@@ -89,27 +101,50 @@ impl DatabaseKey {
     }
 }
 
-/// The encryption key of one service's archive.
+/// The encryption key of one service's archive, followed by the keys that it has replaced, newest
+/// first. Only the first encrypts. The others open the objects from before a rotation.
 #[derive(Clone)]
-pub struct DataKey([u8; KEY_LEN]);
+pub struct DataKey(Vec<[u8; KEY_LEN]>);
 
 impl DataKey {
     /// Generates a random key.
     pub fn fresh() -> Self {
-        Self(rand::random())
+        Self(vec![rand::random()])
     }
 
-    /// Derives the key of one object. No two objects share a key, so their nonces can count from
+    /// Replaces the key with a random one, which a holder of the previous master key cannot know.
+    pub(crate) fn rotated(mut self) -> Self {
+        self.0.insert(0, rand::random());
+        self
+    }
+
+    /// Derives the key of a new object. No two objects share a key, so their nonces can count from
     /// zero.
     pub(crate) fn derive(&self, salt: &[u8; 32]) -> [u8; KEY_LEN] {
-        // A plain hash is a safe key derivation here: the inputs have a fixed length and the output
-        // is secret.
-        Sha256::new()
-            .chain_update(self.0)
-            .chain_update(salt)
-            .finalize()
-            .into()
+        derive(&self.0[0], salt)
     }
+
+    /// Derives the keys that an object has if it is from before a rotation.
+    pub(crate) fn derive_previous(&self, salt: &[u8; 32]) -> Vec<[u8; KEY_LEN]> {
+        self.0[1..].iter().map(|key| derive(key, salt)).collect()
+    }
+
+    /// A public name that rotations do not change. An archive that is created again has another.
+    pub fn archive_id(&self) -> String {
+        let purpose = Sha256::digest("the public name of an archive");
+        let oldest = &self.0[self.0.len() - 1];
+        hex::encode(&derive(oldest, &purpose.into())[..8])
+    }
+}
+
+fn derive(key: &[u8; KEY_LEN], salt: &[u8; 32]) -> [u8; KEY_LEN] {
+    // A plain hash is a safe key derivation here: the inputs have a fixed length, and no output
+    // helps to find another.
+    Sha256::new()
+        .chain_update(key)
+        .chain_update(salt)
+        .finalize()
+        .into()
 }
 
 #[cfg(test)]

@@ -9,6 +9,7 @@
 //! - `spool` holds a backup in a temporary file while it is verified.
 //! - `writer` and `continuity` prevent a copy of a cluster from writing to the original's archive.
 //! - `inventory` and `findings` describe what an archive holds, and which files are damaged.
+//! - `encryption` tells whether the disks of the service that was backed up are encrypted.
 //! - `repair` keeps two intact copies of each file.
 //! - `history` chooses the timeline of a restore, `chain` its files, and `restore` reads them.
 //! - `schedule`, `job`, `retention` and `events` are the backup management that the console and the
@@ -27,6 +28,7 @@ mod create;
 mod credentials;
 pub mod data_size;
 pub mod download;
+pub mod encryption;
 mod error;
 pub mod events;
 pub mod findings;
@@ -64,7 +66,6 @@ pub use pontoon_common::clock::now_ms;
 use pontoon_common::time::stamp;
 use pontoon_keyspace::mutation;
 use pontoon_wal as wal;
-pub use repository::conditional::probe_store;
 pub use repository::{ManifestCache, Repository, meter, repair};
 pub use source::Client;
 

@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use pontoon_common::time::stamp;
 
-use super::data_size::{self, DataSize};
+use super::data_size::DataSize;
 use super::key::DataKey;
 use super::{Error, object};
 
@@ -73,6 +73,25 @@ pub struct Manifest {
     pub part: Part,
 }
 
+/// What a manifest records about the service, in fields that earlier releases lack and ignore.
+#[derive(Default, Serialize, Deserialize)]
+pub(crate) struct Notes {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub data: Option<DataSize>,
+    /// Whether the file was read from an encrypted disk.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_encrypted_disks: bool,
+}
+
+/// A manifest as it is stored.
+#[derive(Serialize)]
+struct Stored<'a> {
+    #[serde(flatten)]
+    manifest: &'a Manifest,
+    #[serde(flatten)]
+    notes: Notes,
+}
+
 impl Manifest {
     /// The name of manifest `number` in the store. It sorts by number.
     pub fn name_of(number: u64) -> String {
@@ -82,19 +101,15 @@ impl Manifest {
     /// Serializes and encrypts the manifest for storage. Its object name, which contains its
     /// number, is authenticated along with the content.
     pub fn seal(&self, key: &DataKey) -> Result<Vec<u8>, Error> {
-        self.seal_with(key, None)
+        self.seal_with(key, Notes::default())
     }
 
-    /// Like [`Self::seal`], with a field that readers of [`Manifest`] ignore.
-    pub(crate) fn seal_with(
-        &self,
-        key: &DataKey,
-        data: Option<DataSize>,
-    ) -> Result<Vec<u8>, Error> {
+    /// Like [`Self::seal`], with fields that readers of [`Manifest`] ignore.
+    pub(crate) fn seal_with(&self, key: &DataKey, notes: Notes) -> Result<Vec<u8>, Error> {
         let name = Self::name_of(self.number);
-        let stored = data_size::Stored {
+        let stored = Stored {
             manifest: self,
-            data,
+            notes,
         };
         let text = serde_json::to_vec(&stored).map_err(|e| Error::Io(name.clone(), e.into()))?;
         let mut out = Vec::new();

@@ -177,7 +177,7 @@ fn decrypt(
         return Err(Error::Tampered(name.into()));
     }
 
-    let cipher = Cipher::new(&key.derive(salt));
+    let mut cipher = Cipher::new(&key.derive(salt));
     let mut chunk = vec![0; CHUNK_LEN + TAG_LEN];
     let mut next = vec![0; CHUNK_LEN + TAG_LEN];
     let mut len = read_full(&mut sealed, &mut chunk).map_err(failed)?;
@@ -185,6 +185,10 @@ fn decrypt(
     for count in 0.. {
         let next_len = read_full(&mut sealed, &mut next).map_err(failed)?;
         let is_last = next_len == 0;
+        if count == 0 {
+            cipher = previous_cipher(key, salt, name, &chunk[..len]).unwrap_or(cipher);
+        }
+
         let mut copy = if is_last {
             chunk[..len].to_vec()
         } else {
@@ -211,6 +215,19 @@ fn decrypt(
         len = next_len;
     }
     Ok(())
+}
+
+/// Returns the cipher of an object from before a rotation. An object does not name its key, so each
+/// is tried on the `first` chunk.
+fn previous_cipher(key: &DataKey, salt: &[u8; 32], name: &str, first: &[u8]) -> Option<Cipher> {
+    let keys = key.derive_previous(salt);
+    keys.iter().map(Cipher::new).find(|cipher| {
+        [true, false].into_iter().any(|is_last| {
+            let mut chunk = first.to_vec();
+            let opened = cipher.open(nonce(0, is_last), name.as_bytes(), &mut chunk);
+            opened.is_some()
+        })
+    })
 }
 
 /// Reads until `buffer` is full or the input ends. Returns the number of bytes read.
@@ -257,6 +274,20 @@ mod tests {
                 opened(&key, "p", &sealed(&key, "p", &plain)).unwrap(),
                 plain
             );
+        }
+    }
+
+    #[test]
+    fn a_rotated_key_opens_earlier_objects_and_not_the_reverse() {
+        let old = DataKey::fresh();
+        let new = old.clone().rotated().rotated();
+        assert_eq!(old.archive_id(), new.archive_id());
+
+        for plain in [random_bytes(1), random_bytes(3 * CHUNK_LEN)] {
+            assert!(opened(&new, "p", &sealed(&old, "p", &plain)).unwrap() == plain);
+            let later = sealed(&new, "p", &plain);
+            assert!(opened(&new, "p", &later).unwrap() == plain);
+            assert!(matches!(opened(&old, "p", &later), Err(Error::Tampered(_))));
         }
     }
 

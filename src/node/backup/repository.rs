@@ -30,9 +30,8 @@ use pontoon_common::fs::sync_dir;
 use pontoon_common::limits;
 use pontoon_common::transfer::Meter;
 
-use super::data_size::DataSize;
 use super::key::{DataKey, MasterKey};
-use super::manifest::{self, Manifest, Part};
+use super::manifest::{self, Manifest, Notes, Part};
 use super::stores::{Location, local_dir, store_of, store_with};
 use super::upload::Upload;
 use super::{Error, StoreCredentials, findings, pipe};
@@ -472,7 +471,7 @@ impl Repository {
         draft: PendingUpload,
         copy: Option<PendingUpload>,
         part: Part,
-        data: Option<DataSize>,
+        notes: Notes,
     ) -> Result<Manifest, Error> {
         self.complete(draft, Side::Original, &part.name).await?;
         let copied = match copy {
@@ -486,7 +485,7 @@ impl Repository {
 
         // Read the manifests only now, because they may have changed during the upload.
         let listing = self.read_manifests(0).await?;
-        self.append(listing, part, data).await
+        self.append(listing, part, notes).await
     }
 
     /// Stores the manifest of a stored file, after those in `listing`.
@@ -494,7 +493,7 @@ impl Repository {
         &self,
         listing: Listing,
         part: Part,
-        data: Option<DataSize>,
+        notes: Notes,
     ) -> Result<Manifest, Error> {
         let manifest = Manifest {
             number: listing.newest.saturating_add(1),
@@ -504,13 +503,20 @@ impl Repository {
             part,
         };
 
-        let sealed = Bytes::from(manifest.seal_with(&self.key, data)?);
+        let sealed = Bytes::from(manifest.seal_with(&self.key, notes)?);
         let name = Manifest::name_of(manifest.number);
         conditional::create(&*self.store, &self.path_of(&name), sealed.clone()).await?;
         if let Err(error) = self.put_side(Side::Copy, &name, sealed).await {
             postpone_copy(&name, &error);
         }
         Ok(manifest)
+    }
+
+    /// Reads what the manifest of `file` records about the service.
+    pub(crate) async fn notes_of(&self, file: &Manifest) -> Result<Notes, Error> {
+        let name = Manifest::name_of(file.number);
+        let text = self.kept(&name).await?;
+        serde_json::from_slice(&text).map_err(|error| Error::Io(name, error.into()))
     }
 
     /// Removes the files of the pruned manifests `old`. With `sweep`, also removes the files that

@@ -230,31 +230,42 @@ impl<'a> Search<'a> {
     }
 }
 
-/// Returns a warning if `target` lies at the archive's end, and a stored file has later writes than
-/// any manifest. Without a known manifest number, nothing else shows that the newest ones are lost.
-pub async fn later_data_warning(repository: &Repository, target: Target) -> Option<String> {
-    // The restore itself reports a store that cannot be read. The files are listed first, because
-    // each is stored before its manifest.
-    let mut files = repository.list(&Side::Copy.of("part")).await.ok()?;
-    files.extend(repository.list("part").await.ok()?);
-    let range = Inventory::read(repository, 0).await.ok()?.coverage()?;
+/// Checks that the end of the archive is known, if `target` lies there. Without a known manifest
+/// number, only a stored file with later writes than any manifest shows that the newest are lost.
+///
+/// # Errors
+/// Fails if there is such a file, or if the store fails.
+pub async fn check_end(repository: &Repository, target: Target) -> Result<(), Error> {
+    // The files are listed first, because each is stored before its manifest.
+    let mut files = repository.list(&Side::Copy.of("part")).await?;
+    files.extend(repository.list("part").await?);
+    let inventory = Inventory::read(repository, 0).await?;
+
+    // The restore itself reports an archive without a full backup, and manifests that it cannot
+    // read.
+    let Some(range) = inventory.coverage().filter(|_| inventory.is_end_known()) else {
+        return Ok(());
+    };
     match target {
         Target::Newest => {}
         Target::Time(ms) if ms > range.to_ms => {}
-        _ => return None,
+        _ => return Ok(()),
     }
 
-    let name = files.iter().find_map(|file| {
+    let later = files.iter().find_map(|file| {
         let name = file.location.filename()?;
         let first: u64 = name.split_once('-')?.0.parse().ok()?;
         (first > range.to_index).then_some(name)
-    })?;
-    Some(format!(
-        "the archive of {} ends at log index {}, but part/{name} has later writes that cannot be \
-         restored, because its manifest is lost or its backup has not finished",
-        repository.service(),
-        range.to_index
-    ))
+    });
+    later.map_or(Ok(()), |name| {
+        Err(Error::Reach(format!(
+            "part/{name} in the archive of {} has writes that cannot be restored, because the \
+             archive was rolled back or that backup has not finished; the last point that can be \
+             restored is log index {}: restore that index to go without the later writes",
+            repository.service(),
+            range.to_index
+        )))
+    })
 }
 
 /// Whether a read failed with `error` because its file was pruned meanwhile, so that the reader can

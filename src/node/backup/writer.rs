@@ -17,17 +17,19 @@ use crate::{Error, Repository};
 /// The name of the object in the archive that stores the `Claim`.
 pub(crate) const NAME: &str = "writer";
 
+/// The directory that may write to an archive.
 #[derive(Serialize, Deserialize)]
-struct Claim {
+pub struct Claim {
     /// The cluster directory's creation time or inode number, as returned by `identity`.
-    writer: String,
+    pub writer: String,
     /// The same identifier for the backup store's directory; `None` for a remote store.
     store: Option<String>,
-    /// The cluster directory's host name and path, for error messages.
-    location: String,
+    /// The cluster directory's host name and path, as returned by `location`.
+    pub location: String,
 }
 
-fn identity(dir: &Path) -> Result<String, Error> {
+/// A text that identifies `dir`, and differs for each copy of it.
+pub fn identity(dir: &Path) -> Result<String, Error> {
     let metadata = dir.metadata();
     let metadata = metadata.map_err(|error| Error::Io(dir.display().to_string(), error))?;
 
@@ -41,34 +43,34 @@ fn identity(dir: &Path) -> Result<String, Error> {
     )
 }
 
-impl Claim {
-    fn new(repository: &Repository, dir: &Path) -> Result<Claim, Error> {
-        let host = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
-        let path = dir.canonicalize().unwrap_or_else(|_| dir.into());
-        Ok(Claim {
-            writer: identity(dir)?,
-            store: repository.directory().map(identity).transpose()?,
-            location: format!("{}:{}", host.trim(), path.display()),
-        })
-    }
+/// The host name and the path of `dir`.
+pub fn location(dir: &Path) -> String {
+    let host = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
+    let path = dir.canonicalize().unwrap_or_else(|_| dir.into());
+    format!("{}:{}", host.trim(), path.display())
+}
+
+fn store_identity(repository: &Repository) -> Result<Option<String>, Error> {
+    repository.directory().map(identity).transpose()
+}
+
+/// Reads the archive's writer. Returns `None` if it has none yet, or is itself a copy.
+pub async fn recorded(repository: &Repository) -> Result<Option<Claim>, Error> {
+    let recorded = match repository.kept(NAME).await {
+        Err(Error::Store(object_store::Error::NotFound { .. })) => return Ok(None),
+        read => serde_json::from_slice::<Claim>(&read?),
+    };
+    let recorded = recorded.map_err(|error| Error::Io(NAME.into(), error.into()))?;
+    Ok((recorded.store == store_identity(repository)?).then_some(recorded))
 }
 
 /// Checks that the cluster in `dir` is the archive's recorded writer. If the archive has no writer
 /// yet, or is itself a copy, this cluster becomes its writer.
 pub async fn claim(repository: &Repository, dir: &Path) -> Result<(), Error> {
-    let recorded = match repository.kept(NAME).await {
-        Err(Error::Store(object_store::Error::NotFound { .. })) => {
-            return take_over(repository, dir).await;
-        }
-        read => serde_json::from_slice::<Claim>(&read?),
-    };
-    let recorded = recorded.map_err(|error| Error::Io(NAME.into(), error.into()))?;
-    let own = Claim::new(repository, dir)?;
-
-    if recorded.store != own.store {
+    let Some(recorded) = recorded(repository).await? else {
         return take_over(repository, dir).await;
-    }
-    if recorded.writer == own.writer {
+    };
+    if recorded.writer == identity(dir)? {
         return Ok(());
     }
     Err(Error::Content(format!(
@@ -84,6 +86,10 @@ pub async fn claim(repository: &Repository, dir: &Path) -> Result<(), Error> {
 /// Records the cluster in `dir` as the only one that may write to the archive. Its backups are
 /// still refused if its log has diverged from the archived log.
 pub async fn take_over(repository: &Repository, dir: &Path) -> Result<(), Error> {
-    let claim = serde_json::json!(Claim::new(repository, dir)?);
+    let claim = serde_json::json!(Claim {
+        writer: identity(dir)?,
+        store: store_identity(repository)?,
+        location: location(dir),
+    });
     repository.keep(NAME, claim.to_string().as_bytes()).await
 }

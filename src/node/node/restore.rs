@@ -6,14 +6,17 @@
 //! against its manifest.
 
 mod capacity;
+mod rules;
 mod standby;
 
 use std::cell::RefCell;
 use std::io::{self, Read};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::mpsc::{SyncSender, sync_channel};
+
+use tempfile::TempDir;
 
 use pontoon_backup::chain::Chain;
 use pontoon_backup::download::read_part;
@@ -40,6 +43,8 @@ pub struct NewNode {
     pub member: Member,
     pub cluster: String,
     pub rules: Replacement,
+    /// Without current `rules`, use those of the restore point instead of the archive's newest.
+    pub keeps_earlier_rules: bool,
     /// The node's memory size. The restore fails if the data does not fit; `None` accepts any size.
     pub capacity: Option<Capacity>,
     /// Set if the node replaces those of a service that is paired with another region.
@@ -129,6 +134,16 @@ pub async fn restore_shard(
         pontoon_backup::check_restore_time(ms).map_err(Error::Reach)?;
     }
 
+    let mut node = node.clone();
+    let archived = rules::newest(repository, request, data_dir, &node).await?;
+    // Without this, rules from the archive would be reported as the service's current ones.
+    let mut is_current = None;
+    if let Some((position, rules)) = archived {
+        is_current = Some(node.rules.current.as_ref() == Some(&rules));
+        node.rules.current = Some(rules);
+        node.rules.read_at = Some(position);
+    }
+
     let mut search = Search::start(repository, request.seen, request.target).await?;
     loop {
         let chain = search.chain()?;
@@ -139,7 +154,8 @@ pub async fn restore_shard(
             is_loaded: Arc::default(),
         };
         match try_restore(repository, &search, &attempt, data_dir, node.clone()).await {
-            Ok((restored, installed, slots)) => {
+            Ok((restored, mut installed, slots)) => {
+                installed.is_current = is_current.unwrap_or(installed.is_current);
                 return Ok(((restored, installed, search.finish(&chain).await), slots));
             }
             Err(Error::Content(why)) if !attempt.is_loaded.load(Relaxed) => {
@@ -171,15 +187,7 @@ async fn try_restore(
     let full_backup = &chain.base;
     repository.expect(chain.stored_len());
 
-    std::fs::create_dir_all(data_dir).map_err(|e| Error::Io(data_dir.display().to_string(), e))?;
-    let scratch =
-        tempfile::tempdir_in(data_dir).map_err(|e| Error::Io(data_dir.display().to_string(), e))?;
-    let unpacked = scratch.path().join("base");
-
-    let to = unpacked.clone();
-    let unpack = move |backup: &mut dyn Read| format::unpack(backup, &to);
-    let manifests = &search.inventory().manifests;
-    read_part(repository, &full_backup.part, manifests, unpack).await?;
+    let (_scratch, unpacked) = unpack(repository, search, chain, data_dir).await?;
 
     // Entries are applied on another thread as they are decrypted.
     let at = Id {
@@ -252,6 +260,26 @@ async fn try_restore(
     supplied?;
     let (installed, slots) = result.map_err(|e| Error::Content(format!("{e:#}")))?;
     Ok((last, installed, slots))
+}
+
+/// Downloads the full backup of `chain` into a temporary directory in `data_dir`, where it is
+/// encrypted like the node's data. Returns that directory, and the checkpoint's path inside it.
+async fn unpack(
+    repository: &Repository,
+    search: &Search<'_>,
+    chain: &Chain,
+    data_dir: &Path,
+) -> Result<(TempDir, PathBuf), Error> {
+    let failed = |error| Error::Io(data_dir.display().to_string(), error);
+    std::fs::create_dir_all(data_dir).map_err(failed)?;
+    let scratch = tempfile::tempdir_in(data_dir).map_err(failed)?;
+    let unpacked = scratch.path().join("base");
+
+    let to = unpacked.clone();
+    let unpack = move |backup: &mut dyn Read| format::unpack(backup, &to);
+    let manifests = &search.inventory().manifests;
+    read_part(repository, &chain.base.part, manifests, unpack).await?;
+    Ok((scratch, unpacked))
 }
 
 /// Returns a callback that sends log entries to the bootstrap thread.

@@ -80,7 +80,7 @@ impl StoppedNode {
     /// Archives the log entries that the archive lacks, without reading the store. This suits a
     /// witness, whose store has no data. Fails if the log cannot continue the archive.
     pub async fn archive_log(&self, repository: &Repository) -> anyhow::Result<Option<Manifest>> {
-        let added = offline::archive(repository, &self.log).await?;
+        let added = offline::archive(repository, &self.dir, &self.log).await?;
         let inventory = Inventory::read(repository, 0).await?;
         let archived = inventory.manifests.iter().map(|m| m.part.last).max();
         ensure!(
@@ -95,7 +95,7 @@ impl StoppedNode {
     /// cannot continue the archive, or if the archive is damaged. Returns the manifests of the added
     /// files. Succeeds only if it has read an intact chain to the newest state.
     pub async fn archive(&self, repository: &Repository) -> anyhow::Result<Vec<Manifest>> {
-        let mut added = Vec::from_iter(offline::archive(repository, &self.log).await?);
+        let mut added = Vec::from_iter(offline::archive(repository, &self.dir, &self.log).await?);
         let mut inventory = Inventory::read(repository, 0).await?;
         let archived = inventory.manifests.iter().map(|m| m.part.last).max();
         let is_complete = archived >= self.last();
@@ -119,7 +119,7 @@ impl StoppedNode {
         };
         if self.stored.is_some() && !inventory.manifests.iter().any(is_stored) {
             added.push(self.back_up_store(repository).await?);
-            added.extend(offline::archive(repository, &self.log).await?);
+            added.extend(offline::archive(repository, &self.dir, &self.log).await?);
         }
 
         let mut inventory = Inventory::read(repository, 0).await?;

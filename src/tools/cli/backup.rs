@@ -6,6 +6,7 @@ mod prune;
 mod replaced;
 pub(crate) mod restore;
 pub(super) mod rules;
+mod seen;
 mod shards;
 mod stopped;
 
@@ -28,6 +29,7 @@ use pontoon_common::secret;
 use pontoon_common::time::stamp;
 use pontoon_term::{ExitStatus, Output, print};
 
+use self::seen::Seen;
 use self::shards::Printout;
 use crate::admin::TargetArgs;
 use crate::columns::{Column, table_of};
@@ -64,7 +66,8 @@ enum Action {
     Keygen(KeygenArgs),
     /// Rotate the master key of all archives in a store
     ///
-    /// Stop the console first, and restart it with the new key afterwards.
+    /// Later backups get a new data key, which the old master key never opens. Stop the console
+    /// first, and restart it with the new key afterwards.
     #[command(
         after_help = "Example:\n  pontoon backup rekey --store ./archive --master-key master.key \\\n      --new-master-key new.key"
     )]
@@ -117,7 +120,22 @@ enum Action {
     ///
     /// Save the result as console.db in the console's directory, then start the console.
     RestoreConsole(RestoreConsoleArgs),
-    /// Restore an archive as a single-node cluster
+    /// Let a console that has moved or was restored back up its database to a store
+    ///
+    /// Only one console directory writes these backups, so that a copy does not replace the
+    /// original's. The console that has written them so far can no longer do so.
+    #[command(after_help = "\
+Example:
+  pontoon backup take-over-console --store s3://bucket/path \\
+      --master-key master.key --dir ./console")]
+    TakeOverConsole {
+        #[command(flatten)]
+        place: ArchiveArgs,
+        /// Console directory
+        #[arg(long, value_name = "DIR")]
+        dir: PathBuf,
+    },
+    /// Restore an archive as a new cluster, or in place
     ///
     /// Without --time, --index or --full-backup, everything in the archive is restored. If a backup
     /// file is damaged, other files that lead to the same point are used; if there are none, the
@@ -204,7 +222,8 @@ struct ArchiveSelection {
     /// store]
     #[arg(long, value_name = "ID", value_parser = crate::lenient::trimmed)]
     service: Option<String>,
-    /// Highest manifest number known to exist; an archive that ends earlier is rejected
+    /// Highest manifest number known to exist; an archive that ends earlier is rejected. With 0,
+    /// the number that this machine's last backup has recorded applies
     #[arg(long, value_name = "N", default_value_t = 0)]
     seen: u64,
     /// Use only the archive of this shard [default: those of all shards]
@@ -371,6 +390,21 @@ async fn run_action(action: Action) -> anyhow::Result<()> {
                 || json!({"file": to, "time": at}),
             );
         }
+        Action::TakeOverConsole { place, dir } => {
+            let shown = dir.display();
+            ensure!(
+                dir.join("console.db").is_file(),
+                "{shown} has no console.db; pass the console's directory"
+            );
+
+            let repository = place.open_repository(backup::CONSOLE, false).await?;
+            writer::take_over(&repository, &dir).await?;
+            print(
+                place.output,
+                || format!("the console in {shown} now backs up its database to this store"),
+                || json!({ "dir": dir }),
+            );
+        }
         Action::Prune(args) => prune::run(args).await?,
         Action::Restore(args) => restore::run(*args).await?,
     }
@@ -378,10 +412,6 @@ async fn run_action(action: Action) -> anyhow::Result<()> {
 }
 
 async fn create(repository: &Repository, clients: Vec<Client>) -> anyhow::Result<Printout> {
-    if let Some(warning) = backup::probe_store(repository).await? {
-        eprintln!("backup: warning: {warning}");
-    }
-
     eprintln!("backup: creating a full backup");
     let on_retry =
         |error: &backup::Error| eprintln!("warning: trying another node after a {error}");
@@ -567,7 +597,13 @@ impl SourceArgs {
 
         let cluster_id = first.status.cluster_id.clone();
         let found = sources.iter().map(|node| node.client.clone()).collect();
-        Ok((self.open_archive(&cluster_id).await?, found))
+        let repository = self.open_archive(&cluster_id).await?;
+        self.seen(&repository).check().await?;
+        Ok((repository, found))
+    }
+
+    fn seen<'a>(&self, repository: &'a Repository) -> Seen<'a> {
+        Seen::new(&self.place, repository, self.target.dir())
     }
 
     /// Opens a cluster's archive for writing. Only one cluster directory may write to an archive:

@@ -104,7 +104,10 @@ def test_an_archive_refuses_a_log_that_does_not_continue_it(new_cluster, backup,
 
     replaced = ["--dir", cluster.dir, "--replaced", cluster.status()["cluster_id"]]
     cluster.stop()
-    backup("restore", "--in-place", cluster.dir)
+    restore = ["restore", "--in-place", cluster.dir]
+    refused = backup(*restore, check=False)
+    assert refused.returncode == 1 and "does not continue" in refused.stderr
+    backup(*restore, "--archive-only")
     assert "does not continue" in backup("archive", *replaced, check=False).stderr
     assert backup("list").stdout == before
 

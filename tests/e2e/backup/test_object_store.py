@@ -158,14 +158,19 @@ def test_unprefixed_variables_do_not_configure_the_store(archive, new_bucket):
     assert not any("x-amz-security-token" in headers for headers in archive.bucket.requests)
 
 
-def test_a_store_without_conditional_writes_is_reported(archive):
+def test_a_store_without_conditional_writes_is_refused(archive):
     for _ in "creates the probe", "finds the probe":
         taken = archive.run("take", check=False)
         assert taken.returncode == 0 and "conditional" not in taken.stderr
 
     archive.bucket.ignores_conditions = True
-    taken = archive.run("take", check=False)
-    assert taken.returncode == 0 and "ignores conditional writes" in taken.stderr
+    refused = archive.run("take", check=False)
+    assert refused.returncode == 1 and "ignores conditional writes" in refused.stderr
+    assert len(archive.run("list")["manifests"]) == 2
+
+    assert "create the empty object single-writer in" in refused.stderr
+    archive.bucket.objects["single-writer"] = b""
+    archive.run("take")
     assert len(archive.run("list")["manifests"]) == 3
 
     refused = archive.run("take", check=False, AWS_CONDITIONAL_PUT="disabled")
@@ -189,7 +194,7 @@ def test_a_conditional_write_may_succeed_although_the_store_reports_a_failure(ar
     assert len(archive.run("list")["manifests"]) == 1
 
 
-def test_the_console_reports_a_store_that_ignores_conditional_writes(
+def test_the_console_refuses_a_store_that_ignores_conditional_writes(
     new_console, new_bucket, monkeypatch
 ):
     bucket = new_bucket()
@@ -199,11 +204,16 @@ def test_the_console_reports_a_store_that_ignores_conditional_writes(
     console = new_console("--backup-store", "s3://bucket")
     service_id = console.create("hobbyist")
 
-    status, files = console.api("POST", f"/services/{service_id}/backups", {"base": True})
+    def back_up():
+        return console.api("POST", f"/services/{service_id}/backups", {"base": True})
 
+    status, answer = back_up()
+    assert status >= 400 and "ignores conditional writes" in answer["message"], answer
+    assert not [key for key in bucket.objects if "/manifest/" in key]
+
+    bucket.objects["single-writer"] = b""
+    status, files = back_up()
     assert status == 200 and files[0]["kind"] == "base"
-    problems = [e["text"] for e in console.events(service_id) if e["kind"] == "problem"]
-    assert any("ignores conditional writes" in text for text in problems), problems
 
 
 def test_a_full_backup_is_streamed_and_a_failed_upload_is_aborted(archive, tmp_path):

@@ -342,13 +342,15 @@ def test_a_time_in_the_future_is_refused(new_console, tmp_path):
     )
     assert done.returncode == 1 and "is in the future" in done.stderr
 
-    def by_hand(time):
+    def by_hand(time, *flags):
         place = ["--store", console.dir / "archive", "--master-key", console.dir / "master.key"]
         to = ["--to", tmp_path / "new", "--port", free_port()]
-        return pontoon("backup", "restore", *place, *to, "--time", time, check=False)
+        return pontoon("backup", "restore", *place, *to, "--time", time, *flags, check=False)
 
     done = by_hand(in_seconds(120))
     assert done.returncode == 1 and "is in the future" in done.stderr
     assert not (tmp_path / "new").exists()
     done = by_hand(in_seconds(45))
+    assert done.returncode == 1 and "before the requested time" in done.stderr
+    done = by_hand(in_seconds(45), "--archive-only")
     assert done.returncode == 0 and "warning: the archive has nothing between" in done.stderr

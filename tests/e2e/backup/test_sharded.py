@@ -81,6 +81,7 @@ def test_a_restore_in_place_replaces_all_shards_or_the_chosen_one(launch, backup
     write(service, "archived")
     backup("create", "--dir", service.dir)
     archive = ["--service", service.shards[2].status()["cluster_id"], "--in-place", service.dir]
+    archive.append("--archive-only")
     write(service, "later")
     service.client().acl_setuser("recent")
     service.stop()
@@ -147,13 +148,14 @@ def test_the_latest_state_is_restored_right_after_a_change(launch, backup, tmp_p
         assert values(launch(Sharded, "hobbyist", count, directory=fork)) == [f"before {count}"] * 3
 
 
-def test_a_change_without_its_store_warns_and_is_archived_later(launch, backup, tmp_path):
+def test_a_change_without_its_store_needs_a_flag_and_is_archived_later(launch, backup, tmp_path):
     service = launch(Sharded, "hobbyist", 1)
     backup("create", "--dir", service.dir)
     away = (tmp_path / "archive").rename(tmp_path / "away")
-    done = pontoon("dev", "reshard", 2, "--dir", service.dir, "--observe", 0)
-    service.set_count(2)
-    assert "may not be restorable" in done.stderr
+    done = pontoon("dev", "reshard", 2, "--dir", service.dir, "--observe", 0, check=False)
+    assert done.returncode == 1 and "--without-archive" in done.stderr
+    assert not (service.dir / "shard-1").exists()
+    assert not service.reshard(2, "--without-archive")["archived"]
 
     away.rename(tmp_path / "archive")
     backup("archive", "--dir", service.dir)
@@ -170,9 +172,8 @@ def test_the_last_writes_of_a_shard_outlast_a_restore_that_removes_it(launch, ba
     service.stop()
 
     restore = ["restore", "--service", replaced, "--in-place", service.dir]
-    assert "lacks the last writes" in backup(*restore).stderr
+    assert "lacks the last writes" in backup(*restore, "--archive-only").stderr
     backup(*restore, "--time", moment)
-    backup("archive", "--dir", service.dir, "--replaced", replaced)
     assert "cannot read the rules" not in backup(*restore).stderr
     service.start()
     assert values(service) == ["not archived"] * 3

@@ -23,10 +23,10 @@ def test_a_restore_in_place_keeps_unarchived_writes(new_cluster, backup, tmp_pat
     wait_for("a write", lambda: cluster.client().set("unarchived", 1))
     cluster.stop()
 
-    def restore():
-        return backup("restore", "--service", old_id, "--in-place", cluster.dir)
+    def restore(*flags):
+        return backup("restore", "--service", old_id, "--in-place", cluster.dir, *flags)
 
-    done = restore()
+    done = restore("--archive-only")
     assert list(cluster.dir.rglob("node-1/log/node.log"))
     assert f"--replaced {old_id}" in done.stdout and "changes nothing" not in done.stderr
 

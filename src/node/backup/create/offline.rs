@@ -7,6 +7,7 @@ use std::path::Path;
 use anyhow::Context;
 
 use pontoon_disk_key::file::{Reader, content_len};
+use pontoon_disk_key::key_for;
 use pontoon_wal::{Id, Log};
 
 use super::{PartWriter, archive_ends, end_time};
@@ -50,6 +51,7 @@ pub async fn base(
     let last = checkpoint.last;
     let mut writer =
         PartWriter::start(repository, last.index, "base", sealed_len_max(total)).await?;
+    writer.notes.has_encrypted_disks = key_for(checkpoint.dir)?.is_some();
     for (name, len) in files {
         let mut file = Reader::open(&checkpoint.dir.join(&name))?;
         let mut buffer = Vec::new();
@@ -87,10 +89,14 @@ fn continues(log: &Log, position: LogPosition) -> bool {
         .any(|id| position_of(id) == position)
 }
 
-/// Archives the entries of `log` that come after the end of the archive. Returns `None` if there
-/// are none, or if `log` does not reach back that far. Fails if `log` has diverged from the
-/// archive.
-pub async fn archive(repository: &Repository, log: &Log) -> anyhow::Result<Option<Manifest>> {
+/// Archives the entries of `log`, which is in the data directory `dir`, that come after the end of
+/// the archive. Returns `None` if there are none, or if `log` does not reach back that far. Fails
+/// if `log` has diverged from the archive.
+pub async fn archive(
+    repository: &Repository,
+    dir: &Path,
+    log: &Log,
+) -> anyhow::Result<Option<Manifest>> {
     let chain = repository.read_manifests(0).await?.readable;
     anyhow::ensure!(
         !continuity::disk_diverges(repository, &chain, log).await?,
@@ -116,6 +122,7 @@ pub async fn archive(repository: &Repository, log: &Log) -> anyhow::Result<Optio
     let mut next = after.index + 1;
     let len_max = sealed_len_max(log.bytes_after(after.index));
     let mut writer = PartWriter::start(repository, next, "log", len_max).await?;
+    writer.notes.has_encrypted_disks = key_for(dir)?.is_some();
     let mut first = last;
     let mut time_ms = end_time(&chain);
 

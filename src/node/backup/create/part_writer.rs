@@ -12,11 +12,10 @@ use tokio::sync::oneshot;
 
 use pontoon_common::background;
 
-use crate::data_size::DataSize;
 use crate::key::DataKey;
-use crate::manifest::{Hasher, Manifest, Part};
-use crate::repository::PendingUpload;
+use crate::manifest::{Hasher, Manifest, Notes, Part};
 use crate::repository::copies::Side;
+use crate::repository::{PendingUpload, conditional};
 use crate::{Error, Repository, object, pipe};
 
 /// Maximum number of buffers that wait for encryption. A buffer holds one snapshot chunk or one
@@ -33,8 +32,7 @@ pub(super) struct PartWriter {
     draft: PendingUpload,
     copy: Option<PendingUpload>,
     name: String,
-    /// What the manifest records about the service's data.
-    pub data: Option<DataSize>,
+    pub notes: Notes,
 }
 
 /// A file that has been written to its draft.
@@ -154,6 +152,8 @@ impl PartWriter {
         kind: &str,
         len_max: u64,
     ) -> Result<PartWriter, Error> {
+        conditional::check_store(repository).await?;
+
         let name = repository.part_name(index, kind);
         let copy = repository.draft_of_copy(&name, len_max).await;
         let copy_store = copy.as_ref().and_then(|copy| copy.writer().ok());
@@ -182,7 +182,7 @@ impl PartWriter {
             draft,
             copy,
             name,
-            data: None,
+            notes: Notes::default(),
         })
     }
 
@@ -211,7 +211,7 @@ impl PartWriter {
             Ok(sealed) => {
                 let part = describe(self.name, sealed.len, sealed.hash);
                 let copy = self.copy.filter(|_| sealed.is_copied);
-                repository.add(self.draft, copy, part, self.data).await
+                repository.add(self.draft, copy, part, self.notes).await
             }
             Err(error) => {
                 self.draft.discard().await;

@@ -1,8 +1,8 @@
 //! Conditional writes: creating an object only if none of that name exists.
 //!
 //! The data key and the manifests are written this way, so that of two writers only one succeeds.
-//! Some S3-compatible stores accept the condition and ignore it. Backups to such a store continue
-//! with a warning, because an archive with one writer is still correct, and is better than none.
+//! Some S3-compatible stores accept the condition and ignore it. No backup is written to such a
+//! store, unless its owner has declared that each archive has only one writer.
 
 use bytes::Bytes;
 use object_store::path::Path;
@@ -13,6 +13,9 @@ use crate::{Error, Repository};
 /// The name of the empty object that tests the store. It stays until the archive is deleted, so
 /// that later probes take one request.
 const PROBE: &str = "conditional-write-probe";
+/// The name of the object, at the top of the store, with which its owner declares that. It is in
+/// the store so that it applies to the command line, the console and the operator alike.
+const SINGLE_WRITER: &str = "single-writer";
 /// How the store's client reports a store that rejects the condition's header.
 const STATUS_NOT_IMPLEMENTED: &str = "status code: 501";
 
@@ -69,32 +72,37 @@ async fn put_if_absent(
     )))
 }
 
-/// Tests whether the archive's store enforces conditional writes, and returns a warning if it does
-/// not.
+/// Checks that no other writer can overwrite what is added to the archive.
 ///
 /// # Errors
-/// Fails if the store fails, or rejects conditional writes.
-pub async fn probe_store(repository: &Repository) -> Result<Option<String>, Error> {
+/// Fails if the store fails, or rejects or ignores conditional writes.
+pub(crate) async fn check_store(repository: &Repository) -> Result<(), Error> {
     // In a directory, the file system enforces the condition.
     if repository.directory().is_some() {
-        return Ok(None);
+        return Ok(());
     }
 
     // The first attempt may create the object. The second must then be refused.
     let location = repository.path_of(PROBE);
     for _ in 0..2 {
         match put_if_absent(&*repository.store, &location, PutPayload::new()).await {
-            Err(Error::Store(object_store::Error::AlreadyExists { .. })) => return Ok(None),
+            Err(Error::Store(object_store::Error::AlreadyExists { .. })) => return Ok(()),
             created => created?,
         }
     }
 
-    Ok(Some(
+    let depth = repository.root.parts().count().saturating_sub(1);
+    let top: Path = repository.root.parts().take(depth).collect();
+    let declaration = top.join(SINGLE_WRITER);
+    if repository.find(&declaration).await?.is_some() {
+        return Ok(());
+    }
+    Err(Error::Content(format!(
         "the backup store ignores conditional writes (If-None-Match), so two writers could \
-         overwrite each other's backups; upgrade or replace the store, and until then let only one \
-         console, operator or backup command write to this archive"
-            .into(),
-    ))
+         overwrite each other's backups; upgrade or replace the store. If only one console, \
+         operator or backup command ever writes to each archive, you can instead create the empty \
+         object {declaration} in the bucket"
+    )))
 }
 
 #[cfg(test)]

@@ -1,7 +1,7 @@
 //! Stores an archive's data key, wrapped by the master key, in `key` and `copy/key`.
 //!
 //! Invariants: the archive opens if either file does. A key is created only if neither exists.
-//! After a rotation, neither opens with the old master key.
+//! After a rotation, neither opens with the old master key, and new objects have a new data key.
 
 use bytes::Bytes;
 use object_store::path::Path;
@@ -87,12 +87,17 @@ impl KeyFiles<'_> {
         Ok(key)
     }
 
-    /// Wraps the data key with `new` in both files. Returns false if there is no archive.
+    /// Replaces the data key, and wraps it with `new` in both files. Returns false if there is no
+    /// archive.
     pub(super) async fn rewrap(&self, old: &MasterKey, new: &MasterKey) -> Result<bool, Error> {
         let opened = match self.open_sides(new, true).await {
             Ok(Some((_, None))) => return Ok(true),
             Err(error @ Error::Store(_)) => return Err(error),
-            Err(_) => self.open_sides(old, true).await?,
+            Err(_) => {
+                let opened = self.open_sides(old, true).await?;
+                opened.map(|(key, last)| (key.rotated(), last))
+            }
+            // An interrupted rotation has already replaced the data key in one file.
             Ok(opened) => opened,
         };
         let Some((key, last)) = opened else {

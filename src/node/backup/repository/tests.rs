@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::*;
+use crate::data_size::DataSize;
 use crate::inventory::Inventory;
 use crate::manifest::{Kind, LogPosition};
 use crate::retention::{self, Period};
@@ -28,7 +29,7 @@ async fn add_base(repository: &Repository) -> String {
             repository.draft(Side::Original, &base.name, 0).unwrap(),
             None,
             base,
-            None,
+            Notes::default(),
         )
         .await;
 
@@ -309,7 +310,11 @@ async fn a_point_is_too_large_only_if_the_files_around_it_are() {
             limit: limit_mib << 20,
         };
         let draft = repository.draft(Side::Original, &part.name, 0).unwrap();
-        repository.add(draft, None, part, Some(data)).await.unwrap();
+        let notes = Notes {
+            data: Some(data),
+            ..Notes::default()
+        };
+        repository.add(draft, None, part, notes).await.unwrap();
     }
 
     let check = |index| crate::data_size::check(&repository, &repository, Target::Index(index));
@@ -353,17 +358,18 @@ async fn a_store_error_for_one_key_file_prevents_only_a_rotation() {
 }
 
 #[tokio::test]
-async fn a_later_file_without_a_manifest_causes_a_warning() {
+async fn a_later_file_without_a_manifest_is_refused() {
     let dir = tempfile::tempdir().unwrap();
     let url = dir.path().display().to_string();
     let master = MasterKey::parse(&"ab".repeat(32)).unwrap();
     let repository = Repository::open(&url, &master, "one", true).await.unwrap();
-    let warning = |target| crate::restore::later_data_warning(&repository, target);
+    let check = |target| crate::restore::check_end(&repository, target);
     add_base(&repository).await;
-    assert_eq!(warning(Target::Newest).await, None);
+    check(Target::Newest).await.unwrap();
 
     let name = repository.part_name(8, "log");
     repository.touch(&name).await.unwrap();
-    assert!(warning(Target::Newest).await.unwrap().contains(&name));
-    assert_eq!(warning(Target::Index(7)).await, None);
+    let error = check(Target::Newest).await.unwrap_err();
+    assert!(error.to_string().contains(&name), "{error}");
+    check(Target::Index(7)).await.unwrap();
 }

@@ -92,7 +92,8 @@ impl Archive {
             .await?;
 
         let listing = self.repository.read_manifests(self.seen()).await?;
-        file.number = self.repository.append(listing, part, None).await?.number;
+        let notes = crate::manifest::Notes::default();
+        file.number = self.repository.append(listing, part, notes).await?.number;
         self.truth.files.push(file);
         Ok(())
     }

@@ -126,7 +126,10 @@ impl Destination {
         if inventory.coverage().is_some() {
             match backup::archive(&repository, &clients).await {
                 Ok(_) if inventory.needs_full_backup() => {}
-                Ok(_) => return Ok(()),
+                Ok(_) => {
+                    source.seen(&repository).record().await;
+                    return Ok(());
+                }
                 Err(backup::Error::LogPurged(reason)) => {
                     eprintln!("warning: {}", events::fell_behind(&reason))
                 }
@@ -137,6 +140,7 @@ impl Destination {
         super::create(&repository, clients.clone()).await?;
         // Archive the log again, because the full backup may have come from a lagging standby.
         backup::archive(&repository, &clients).await?;
+        source.seen(&repository).record().await;
         Ok(())
     }
 

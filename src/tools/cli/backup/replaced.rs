@@ -5,7 +5,7 @@
 //! caller may then delete those disks.
 
 use std::fs::{File, TryLockError};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use anyhow::{Context, ensure};
 
@@ -34,12 +34,9 @@ pub(super) async fn archive(
         let repository = args.place.open_repository(cluster_id, is_here).await?;
         let names = pontoon_backup::shards::read(&repository).await?;
 
-        // A removed shard is kept in the service's directory, with the clusters that it replaced.
-        let mut places = supervisor::shards::dirs(dir)?;
-        places.extend(replaced::list(dir)?.into_iter().map(|old| old.dir));
         for (number, name) in (0..).zip(names.iter().flatten()) {
-            if let Some(dir) = places.iter().find(|dir| replaced::path(dir, name).exists()) {
-                results.push((number, archive_one(&args.with_dir(dir), dir, name).await));
+            if let Some(dir) = find_holder(dir, name)? {
+                results.push((number, archive_one(&args.with_dir(&dir), &dir, name).await));
             }
         }
     }
@@ -51,6 +48,15 @@ pub(super) async fn archive(
         return Ok(());
     }
     shards::report(args.place.output, results)
+}
+
+/// Finds the directory that keeps the replaced cluster `cluster_id` of the service in `root`.
+pub(super) fn find_holder(root: &Path, cluster_id: &str) -> anyhow::Result<Option<PathBuf>> {
+    // A removed shard is kept in the service's directory, with the clusters that it replaced.
+    let mut places = supervisor::shards::dirs(root)?;
+    places.extend(replaced::list(root)?.into_iter().map(|old| old.dir));
+    let holds = |dir: &PathBuf| pontoon_common::fs::may_exist(&replaced::path(dir, cluster_id));
+    Ok(places.into_iter().find(holds))
 }
 
 pub(super) async fn archive_one(

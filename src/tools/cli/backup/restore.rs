@@ -4,6 +4,7 @@
 //! Invariants: a restore never modifies a backup file, and a failed restore leaves existing data
 //! unchanged.
 
+mod last_writes;
 mod pair;
 mod report;
 pub(crate) mod service;
@@ -15,12 +16,13 @@ use std::time::Duration;
 use anyhow::{Context, anyhow, bail, ensure};
 use serde_json::json;
 
+use pontoon_backup::encryption::has_encrypted_disks;
 use pontoon_backup::inventory::Inventory;
-use pontoon_backup::restore::later_data_warning;
+use pontoon_backup::restore::check_end;
 use pontoon_backup::rules::{Installed, Replacement, Report, SavedRules};
 use pontoon_backup::shards::{SOURCES_FLAG, Source};
 use pontoon_backup::target::Target;
-use pontoon_backup::{chain, check_restore_time, events};
+use pontoon_backup::{Repository, chain, check_restore_time, events};
 use pontoon_common::time::stamp;
 use pontoon_common::{fs, input};
 use pontoon_config as config;
@@ -31,18 +33,17 @@ use pontoon_node::restore::{Capacity, NewNode, Rejoin, Request, Restored, Slots,
 use pontoon_raft::types::Member;
 use pontoon_supervisor::{self as supervisor, ClusterDir, NodeSpec, SpecOverrides, replaced};
 
+use super::seen::Seen;
 use super::shards::{self, Archive, Printout};
-use super::{ArchiveArgs, ArchiveSelection, SourceArgs, discard, parse_time, rules};
-use crate::admin::TargetArgs;
+use super::{ArchiveArgs, ArchiveSelection, discard, parse_time, rules};
 use crate::disk_key::DiskKeyArgs;
 
 use service::Pass;
 
 /// How often the progress is written to the cluster directory.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
-/// A restore prints a warning if the restored data is older than the requested time by more than
-/// this. A running primary writes the time to the Raft log twice a second, so a longer gap means
-/// that part of the log is missing.
+/// How much older than the requested time the restored data may be. A running primary writes the
+/// time to the Raft log twice a second, so a longer gap means that part of the log is missing.
 const RESTORE_GAP_MAX_MS: u64 = 2000;
 /// The flags that describe a new cluster directory.
 const CLUSTER_FLAGS: [&str; 10] = [
@@ -87,7 +88,7 @@ pub(super) struct RestoreArgs {
     /// Port of the new service endpoint
     #[arg(long, value_name = "PORT", value_parser = clap::value_parser!(u16).range(1..))]
     port: Option<u16>,
-    /// Plan of the new cluster; it must be a single-node plan
+    /// Plan of the new cluster
     #[arg(long, value_enum, default_value_t = Plan::Hobbyist)]
     plan: Plan,
     /// Memory of the node, in MiB; data that does not fit is refused [default: the plan's]
@@ -121,18 +122,29 @@ pub(super) struct RestoreArgs {
     /// Restore the newest full backup, without the log that was archived after it
     #[arg(long, conflicts_with_all = ["index", "time"])]
     full_backup: bool,
-    /// Also restore the writes that only the replaced nodes' disks have. They are added to the
-    /// archive, and the data is then loaded a second time
-    #[arg(long, conflicts_with_all = ["to", "node", "index", "time", "full_backup"])]
+    /// Also restore the writes that only the replaced nodes' disks have. This is the default with
+    /// --in-place
+    #[arg(long, conflicts_with_all = ["to", "node", "index", "full_backup"])]
     include_unarchived: bool,
+    /// Accept an archive that lacks the last writes, and do not read them from the replaced nodes'
+    /// disks
+    #[arg(long, overrides_with = "include_unarchived")]
+    archive_only: bool,
+    /// Restore the backup of a service with encrypted disks to unencrypted ones
+    #[arg(long)]
+    allow_unencrypted: bool,
     /// Give keys the TTL that they had at the restore point, instead of their original expiry
     /// time
     #[arg(long)]
     shift_expiry: bool,
     /// Start with the users, allow-list and settings in this file, the rules.json of a service
-    /// [default: the cluster's current ones with --in-place, otherwise the backup's]
+    /// [default: the cluster's current ones with --in-place, otherwise the archive's newest]
     #[arg(long, value_name = "FILE")]
     rules: Option<PathBuf>,
+    /// Start with the users, allow-list and settings of the restore point, including users that
+    /// were removed later
+    #[arg(long, conflicts_with_all = ["in_place", "rules"])]
+    earlier_rules: bool,
     /// Let the default user log in only with the new cluster's own password
     #[arg(long, conflicts_with = "in_place")]
     new_password: bool,
@@ -149,7 +161,10 @@ struct Job {
     archive: Archive,
     request: Request,
     rules: Option<SavedRules>,
+    keeps_earlier_rules: bool,
     new_password: bool,
+    /// Whether the data may be written to unencrypted disks.
+    allows_unencrypted: bool,
     source_memory_mib: Option<u64>,
     /// Set in a restore in place of a service that is paired with another region.
     pair: Option<Rejoin>,
@@ -177,12 +192,6 @@ struct Outcome {
 }
 
 pub(super) async fn run(args: RestoreArgs) -> anyhow::Result<()> {
-    ensure!(
-        args.plan.nodes() == 1,
-        "cannot restore with --plan {}: a restored cluster has one node, so use hobbyist or \
-         startup",
-        args.plan.name()
-    );
     let time = args.time.as_deref().map(parse_time).transpose()?;
     let time_ms = time.filter(|time| !time.is_now).map(|time| time.ms);
     let time_ms = time_ms.map(check_restore_time).transpose();
@@ -205,7 +214,9 @@ pub(super) async fn run(args: RestoreArgs) -> anyhow::Result<()> {
         archive,
         request,
         rules: rules.clone(),
+        keeps_earlier_rules: args.earlier_rules,
         new_password: args.new_password,
+        allows_unencrypted: args.allow_unencrypted,
         source_memory_mib: args.source_memory,
         pair: None,
     };
@@ -213,6 +224,12 @@ pub(super) async fn run(args: RestoreArgs) -> anyhow::Result<()> {
 
     let outcomes = match (args.to, args.in_place, args.node) {
         (Some(dir), ..) => {
+            let fix = "pass --disk-key FILE";
+            for job in jobs.iter().filter(|_| disk_key.is_none()) {
+                job.check_unencrypted(fix).await?;
+            }
+
+            let may_expose = disk_key.is_none() && !args.allow_unencrypted;
             let overrides = SpecOverrides {
                 plan: Some(args.plan),
                 port: args.port,
@@ -224,13 +241,24 @@ pub(super) async fn run(args: RestoreArgs) -> anyhow::Result<()> {
                 disk_key,
                 ..SpecOverrides::default()
             };
-            service::create(&mut jobs, &dir, &overrides).await?
-        }
-        (_, Some(dir), _) if args.include_unarchived => {
-            replace_with_last_writes(&args.place, &mut jobs, &dir, &args.shard_ports).await?
+            let outcomes = service::create(&mut jobs, &dir, &overrides).await?;
+            // The manifest of an unencrypted service looks like one that predates the record.
+            if may_expose {
+                eprintln!(
+                    "note: the restored data is not encrypted, and backups of releases up to \
+                     0.6.0 do not record whether the original was; to encrypt it, restore with \
+                     --disk-key FILE"
+                );
+            }
+            outcomes
         }
         (_, Some(dir), _) => {
-            service::replace(&mut jobs, &dir, &args.shard_ports, Pass::Last).await?
+            check_unencrypted_in_place(&jobs, &dir).await?;
+            if args.archive_only {
+                service::replace(&mut jobs, &dir, &args.shard_ports, Pass::Last).await?
+            } else {
+                last_writes::replace(&args.place, &mut jobs, &dir, &args.shard_ports).await?
+            }
         }
         (.., Some(file)) => match &jobs[..] {
             [job] => vec![job.create_node(file.as_deref()).await?],
@@ -255,63 +283,25 @@ pub(super) async fn run(args: RestoreArgs) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Restores in place, archives the replaced disks, and restores again if that has added writes.
-async fn replace_with_last_writes(
-    place: &ArchiveArgs,
-    jobs: &mut [Job],
-    dir: &Path,
-    ports: &[u16],
-) -> anyhow::Result<Vec<Outcome>> {
-    let first = service::replace(jobs, dir, ports, Pass::First).await?;
-    let warnings = Vec::from_iter(
-        first
-            .iter()
-            .flat_map(|outcome| outcome.withheld_warnings.clone()),
-    );
-
-    let result = if archive_replaced(place, jobs, &first).await {
-        match service::repeat(jobs, dir, ports, first).await {
-            Ok(outcomes) => return Ok(outcomes),
-            Err(error) => Err(error.context("the data was restored without its last writes")),
-        }
-    } else {
-        Ok(first)
+/// Fails if the service in `root` is unencrypted, and would get the data of an encrypted one. Its
+/// own backups pass, because its encryption was then turned off on request.
+async fn check_unencrypted_in_place(jobs: &[Job], root: &Path) -> anyhow::Result<()> {
+    let Some(spec) = supervisor::read_spec(root)?.filter(|spec| spec.disk_key.is_none()) else {
+        return Ok(());
     };
 
-    // The first pass stays in effect, and so do its warnings.
-    for warning in warnings {
-        eprintln!("warning: {warning}");
+    let first = &jobs[0];
+    let timeline = first.archive.repository.service();
+    let shard = supervisor::shards::dir_of(root, first.shard_number().try_into()?);
+    let shard = supervisor::read_spec(&shard)?.unwrap_or(spec);
+    if shard.cluster_id == timeline || super::replaced::find_holder(root, timeline)?.is_some() {
+        return Ok(());
     }
-    service::keep_first_pass(jobs, dir)?;
-    result
-}
-
-/// Archives the disks of the restored timelines, and returns whether that may have added writes.
-/// This cannot precede the restore, because the nodes must never run again afterwards.
-async fn archive_replaced(place: &ArchiveArgs, jobs: &[Job], outcomes: &[Outcome]) -> bool {
-    let mut may_have_added = false;
-    for (job, outcome) in jobs.iter().zip(outcomes) {
-        let timeline = job.archive.repository.service();
-        let is_replaced_now = outcome.replaced.as_deref() == Some(timeline);
-        let is_complete = is_replaced_now && outcome.is_unchanged == Some(true);
-        let has_disks = pontoon_common::fs::may_exist(&replaced::path(&outcome.dir, timeline));
-        if is_complete || !has_disks || job.request.target != Target::Newest {
-            continue;
-        }
-
-        let source = SourceArgs {
-            place: place.clone(),
-            target: TargetArgs::of_dir(&outcome.dir),
-            take_over: false,
-        };
-        // After a failure, the other nodes' disks may still have been archived.
-        may_have_added = true;
-        let archived = super::replaced::archive_one(&source, &outcome.dir, timeline).await;
-        if let Err(error) = job.archive.explain(archived) {
-            eprintln!("warning: the last writes may be missing: {error:#}");
-        }
+    for job in jobs {
+        job.check_unencrypted("run `pontoon cluster encrypt` first")
+            .await?;
     }
-    may_have_added
+    Ok(())
 }
 
 /// Opens the archives that the flags select, and determines the point to restore in each.
@@ -319,7 +309,7 @@ async fn selected_sources(
     args: &RestoreArgs,
     time_ms: Option<u64>,
 ) -> anyhow::Result<Vec<(Archive, Request)>> {
-    let mut archives = shards::open_archives(&args.place, &args.of).await?;
+    let mut archives = shards::open_unchecked(&args.place, &args.of).await?;
     if let Some(ms) = time_ms.filter(|_| args.of.shard.is_none()) {
         archives = shards::archives_at(&args.place, archives.swap_remove(0), ms).await?;
     }
@@ -340,11 +330,7 @@ async fn selected_sources(
             }
             _ => Target::Newest,
         };
-        if seen == 0
-            && let Some(warning) = later_data_warning(&archive.repository, target).await
-        {
-            eprintln!("warning: {warning}");
-        }
+        archive.explain(check_complete(args, &archive.repository, target).await)?;
 
         let request = Request {
             target,
@@ -354,6 +340,41 @@ async fn selected_sources(
         sources.push((archive, request));
     }
     Ok(sources)
+}
+
+/// Fails if the archive lacks writes that the restore of `target` should have.
+async fn check_complete(
+    args: &RestoreArgs,
+    repository: &Repository,
+    target: Target,
+) -> anyhow::Result<()> {
+    let records = Seen::new(&args.place, repository, args.in_place.as_deref());
+    let is_end_known = args.of.seen > 0 || records.check().await?;
+    if args.archive_only {
+        return Ok(());
+    }
+    if !is_end_known {
+        check_end(repository, target).await?;
+        // A restore in place continues an older copy from the disks, and keeps the current users.
+        if args.in_place.is_none() {
+            records.check_copy().await?;
+        }
+    }
+
+    // A restore in place reads the rest from the disks.
+    if let Target::Time(ms) = target
+        && args.in_place.is_none()
+        && let Some(range) = Inventory::read(repository, args.of.seen).await?.coverage()
+    {
+        ensure!(
+            ms.saturating_sub(range.to_ms) <= RESTORE_GAP_MAX_MS,
+            "the archive ends at {}, before the requested time {}; run `pontoon backup archive` \
+             first, or pass --archive-only to go without the writes in between",
+            stamp(range.to_ms),
+            stamp(ms)
+        );
+    }
+    Ok(())
 }
 
 /// Opens the archives that --shard-sources lists.
@@ -412,7 +433,7 @@ impl Job {
         if outcome.is_unchanged == Some(false) && outcome.replaced.as_deref() == Some(timeline) {
             eprintln!(
                 "warning: the archive lacks the last writes on the disks in {}; to get them back, \
-                 repeat this restore with --include-unarchived",
+                 repeat this restore with --service {timeline} and without --archive-only",
                 outcome.dir.display()
             );
         }
@@ -432,6 +453,16 @@ impl Job {
                 stamp(wanted)
             );
         }
+    }
+
+    /// Fails unless this data may be written to unencrypted disks. `fix` says how to encrypt them.
+    async fn check_unencrypted(&self, fix: &str) -> anyhow::Result<()> {
+        ensure!(
+            self.allows_unencrypted || !has_encrypted_disks(&self.archive.repository).await?,
+            "the service that was backed up has encrypted disks, but the restored data would be \
+             unencrypted; {fix}, or confirm with --allow-unencrypted"
+        );
+        Ok(())
     }
 
     fn replacement(&self) -> Replacement {
@@ -476,6 +507,7 @@ impl Job {
             },
             cluster: cluster_id.into(),
             rules: self.replacement(),
+            keeps_earlier_rules: self.keeps_earlier_rules,
             capacity: Some(Capacity {
                 memory_mib: spec.memory_mib,
                 maxmemory_percent: config::MAXMEMORY_PERCENT,
@@ -516,6 +548,11 @@ impl Job {
             dir.display()
         );
 
+        if disk_key.is_none() {
+            self.check_unencrypted("set disk_key in the node's configuration")
+                .await?;
+        }
+
         let listed = config.members.iter().find(|m| m.id == id && m.data);
         let listed =
             listed.with_context(|| format!("members must list node {id} as a data node"))?;
@@ -524,6 +561,7 @@ impl Job {
             member: pontoon_node::member_of(listed).1,
             cluster: config.cluster_id.clone(),
             rules: self.replacement(),
+            keeps_earlier_rules: self.keeps_earlier_rules,
             capacity: Some(Capacity {
                 source_memory_mib: self.source_memory_mib,
                 ..Capacity::of(&config)
@@ -580,7 +618,7 @@ impl Outcome {
 
         let mut text = format!(
             "restored to log index {} ({}) from the full backup at index {}{shifted}; {}\n\
-             the cluster has one node and a new cluster id; take a new full backup\n\
+             the cluster has a new cluster id; take a new full backup\n\
              {}",
             restored.index,
             stamp(restored.time_ms),
@@ -636,7 +674,6 @@ mod tests {
     use std::pin::pin;
     use std::task::Poll;
 
-    use pontoon_backup::Repository;
     use pontoon_backup::key::MasterKey;
 
     use super::*;
@@ -678,7 +715,9 @@ mod tests {
                     seen: 0,
                 },
                 rules: None,
+                keeps_earlier_rules: false,
                 new_password: false,
+                allows_unencrypted: false,
                 source_memory_mib: None,
                 pair: None,
             }];

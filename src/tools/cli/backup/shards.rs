@@ -15,6 +15,7 @@ use pontoon_keyspace::shard::Shard;
 use pontoon_supervisor as supervisor;
 use pontoon_term::{Output, print};
 
+use super::seen::Seen;
 use super::{ArchiveArgs, ArchiveSelection, SourceArgs};
 
 /// The result of a command, in both output formats.
@@ -66,6 +67,18 @@ impl Archive {
 
 /// Opens the archives of the selected service: one for each shard, unless --shard chooses one.
 pub(super) async fn open_archives(
+    place: &ArchiveArgs,
+    of: &ArchiveSelection,
+) -> anyhow::Result<Vec<Archive>> {
+    let archives = open_unchecked(place, of).await?;
+    for archive in archives.iter().filter(|_| of.seen == 0) {
+        archive.explain(Seen::new(place, &archive.repository, None).check().await)?;
+    }
+    Ok(archives)
+}
+
+/// Like [`open_archives`], without the check for a rollback.
+pub(super) async fn open_unchecked(
     place: &ArchiveArgs,
     of: &ArchiveSelection,
 ) -> anyhow::Result<Vec<Archive>> {
@@ -220,7 +233,9 @@ pub(super) async fn for_each_cluster(
     let output = source.place.output;
     let run = async |source: &SourceArgs| {
         let (repository, clients) = source.open().await?;
-        work(&repository, clients).await
+        let result = work(&repository, clients).await;
+        source.seen(&repository).record().await;
+        result
     };
 
     let dirs = source

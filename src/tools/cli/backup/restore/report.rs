@@ -39,7 +39,7 @@ pub(super) fn describe(jobs: &[Job], outcomes: &[Outcome]) -> Printout {
     }
     lines.extend([
         first.next_step.clone(),
-        "each restored shard has one node and a new cluster id; take a new full backup".into(),
+        "each restored shard has a new cluster id; take a new full backup".into(),
         Report::of(&first.installed).text("the backup"),
     ]);
 

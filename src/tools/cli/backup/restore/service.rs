@@ -27,6 +27,7 @@ use pontoon_supervisor::{
 use self::load::{current_rules, load_first_node, load_further_node};
 use super::super::{discard, rules};
 use super::{Job, NodeRestored, Outcome, is_unused, pair, remove_leftovers};
+use crate::cluster::growth;
 
 /// What a restore writes to.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -131,7 +132,7 @@ impl Shard {
 }
 
 /// The number of shards of the service that was backed up.
-fn shard_count(jobs: &[Job]) -> u16 {
+pub(super) fn shard_count(jobs: &[Job]) -> u16 {
     jobs[0].archive.shard.map_or(1, |shard| shard.count)
 }
 
@@ -375,6 +376,10 @@ impl<'a> Restore<'a> {
         if task != Task::Switch {
             discard(&cluster.node_dir(switch.node.id));
             return Ok(());
+        }
+
+        if managed::refuse(self.root, "").is_ok() {
+            growth::request(&cluster)?;
         }
 
         // A new service has loaded its own node, and a resumed restore may have switched already.

@@ -1,0 +1,229 @@
+"""By default, `pontoon backup` loses no write, admits no removed user and leaks no data."""
+
+import json
+import os
+import shutil
+
+import pytest
+import redis
+
+from harness import pontoon, wait_for
+from interrupted_restores import mark_time, stored_values, write
+from ports import free_port
+from shards import Sharded
+from stages import Records
+
+pytestmark = pytest.mark.long
+
+
+def to(directory):
+    return ["--to", directory, "--port", free_port()]
+
+
+def wait_voters(cluster, roles):
+    def have_joined():
+        found = sorted(node["role"] for node in cluster.status()["nodes"])
+        return found == sorted(roles) and not (cluster.dir / "lacks-nodes").exists()
+
+    wait_for("the nodes of the plan", have_joined)
+
+
+@pytest.mark.parametrize("count", [1, 2])
+@pytest.mark.parametrize("point", ["latest", "time"])
+def test_a_restore_in_place_keeps_the_writes_on_the_disks(launch, backup, point, count):
+    service = launch(Sharded, "hobbyist", count, ["--unrestricted"])
+    write(service, "archived")
+    backup("create", "--dir", service.dir)
+    write(service, "only on disk")
+
+    flags = []
+    if point == "time":
+        flags = ["--time", mark_time(Records(service))]
+        service.client().flushall()
+    service.stop()
+
+    assert "warning" not in backup("restore", "--in-place", service.dir, *flags).stderr
+    service.start()
+    assert stored_values(service) == {"only on disk"}
+
+
+def test_a_service_does_not_start_without_writes_that_could_not_be_read(
+    new_cluster, backup, tmp_path
+):
+    key = tmp_path / "disk.key"
+    pontoon("disk-key", "generate", key)
+    cluster = new_cluster("hobbyist", "--disk-key", key)
+    restore = ["restore", "--in-place", cluster.dir, "--service", cluster.status()["cluster_id"]]
+    backup("create", "--dir", cluster.dir)
+    cluster.client().set("only on disk", 1)
+    cluster.stop()
+
+    own = key.read_text()
+    key.unlink()
+    pontoon("disk-key", "generate", key)
+    refused = backup(*restore, check=False)
+    assert refused.returncode == 1 and "add --archive-only" in refused.stderr
+    started = pontoon("cluster", "start", "--dir", cluster.dir, check=False)
+    assert "lacks its last writes" in started.stderr
+
+    key.write_text(key.read_text() + own)
+    backup(*restore)
+    cluster.start()
+    assert cluster.client().keys() == [b"only on disk"]
+
+
+@pytest.mark.parametrize(
+    ("plan", "third", "flags"),
+    [
+        ("premium", "standby", []),
+        ("business", "witness", []),
+        ("premium", "standby", ["--console"]),
+    ],
+    ids=["premium", "business", "console"],
+)
+def test_a_restored_cluster_has_the_nodes_of_its_plan(new_cluster, backup, plan, third, flags):
+    cluster = new_cluster(plan, *(f"{flag}={free_port()}" for flag in flags))
+    wait_for("a full backup", lambda: backup("create", "--dir", cluster.dir))
+    cluster.client().set("kept", 1)
+    cluster.stop()
+
+    backup("restore", "--in-place", cluster.dir)
+    cluster.start()
+    wait_voters(cluster, ["primary", "standby", third])
+    wait_for("a switchover", lambda: cluster.admin("transfer", "--to", cluster.standby()["id"]))
+    assert wait_for("the data", lambda: cluster.client().keys()) == [b"kept"]
+
+
+def test_a_fork_has_the_nodes_of_its_plan(new_cluster, backup, tmp_path):
+    original = new_cluster()
+    original.client().set("kept", 1)
+    backup("create", "--dir", original.dir)
+
+    backup("restore", *to(tmp_path / "fork"), "--plan", "business")
+    fork = new_cluster("business", directory=tmp_path / "fork")
+    wait_voters(fork, ["primary", "standby", "witness"])
+    assert fork.client().keys() == [b"kept"]
+
+
+def test_an_encrypted_service_is_restored_unencrypted_only_on_request(
+    new_cluster, backup, tmp_path
+):
+    key = tmp_path / "disk.key"
+    pontoon("disk-key", "generate", key)
+    cluster = new_cluster("hobbyist", "--disk-key", key)
+    other = new_cluster()
+    other.stop()
+
+    def assert_refused():
+        for place in to(tmp_path / "fork"), ["--in-place", other.dir]:
+            refused = backup("restore", *place, check=False)
+            assert refused.returncode == 1 and "--allow-unencrypted" in refused.stderr
+        assert not (tmp_path / "fork").exists()
+
+    # Each kind of backup records the encryption.
+    for verb in "create", "archive":
+        cluster.client().incr("secret")
+        backup(verb, "--dir", cluster.dir)
+        assert_refused()
+    cluster.client().incr("secret")
+    cluster.stop()
+    backup("restore", "--in-place", cluster.dir)
+    assert_refused()
+
+    backup("restore", *to(tmp_path / "encrypted"), "--disk-key", key)
+    backup("restore", *to(tmp_path / "fork"), "--allow-unencrypted")
+    assert new_cluster(directory=tmp_path / "fork").client().get("secret") == b"3"
+
+
+@pytest.mark.parametrize("last", ["archive", "create"])
+def test_a_fork_admits_no_user_whose_removal_is_archived(new_cluster, backup, tmp_path, last):
+    cluster = new_cluster("hobbyist", "--unrestricted")
+    for user in "former", "kept":
+        cluster.command("ACL", "SETUSER", user, "on", ">secret", "~*", "+@all")
+    cluster.client().set("key", "earlier")
+    full = json.loads(backup("create", "--dir", cluster.dir, "--output=json").stdout)
+    point = ["--index", full["manifests"][0]["part"]["last"]["index"]]
+
+    cluster.command("ACL", "DELUSER", "former")
+    cluster.client().set("key", "later")
+    cluster.command("REPLICAOF", "127.0.0.1", str(free_port()))
+    backup(last, "--dir", cluster.dir)
+
+    def fork(name, *flags):
+        printed = backup("restore", *to(tmp_path / name), *point, *flags).stdout
+        assert "came from the backup" in printed and "replicaof" not in printed
+        restored = new_cluster(directory=tmp_path / name)
+        return lambda user: restored.client(username=user, password="secret").get("key")
+
+    read_as = fork("default")
+    assert read_as("kept") == b"earlier"
+    with pytest.raises(redis.AuthenticationError):
+        read_as("former")
+    assert fork("requested", "--earlier-rules")("former") == b"earlier"
+
+
+def test_the_old_master_key_opens_no_backup_after_a_rotation(new_cluster, backup, tmp_path):
+    cluster = new_cluster()
+    cluster.client().set("before", 1)
+    backup("create", "--dir", cluster.dir)
+    [archive] = (tmp_path / "archive").iterdir()
+    old_file = (archive / "key").read_bytes()
+
+    new = tmp_path / "new.key"
+    pontoon("backup", "keygen", "--out", new)
+    backup("rekey", "--new-master-key", new)
+    rotated = ["--store", archive.parent, "--master-key", new]
+    cluster.client().set("after", 1)
+    pontoon("backup", "archive", *rotated, "--dir", cluster.dir)
+
+    pontoon("backup", "verify", *rotated)
+    pontoon("backup", "restore", *rotated, *to(tmp_path / "fork"))
+    keys = new_cluster(directory=tmp_path / "fork").client().keys()
+    assert sorted(keys) == [b"after", b"before"]
+
+    # The old master key still opens an old copy of the key file, and with it the first backup only.
+    for name in "key", "copy/key":
+        (archive / name).write_bytes(old_file)
+    listed = json.loads(backup("list", "--output=json", check=False).stdout)
+    assert [manifest["number"] for manifest in listed["manifests"]] == [1]
+
+
+def test_an_archive_that_was_rolled_back_is_refused(new_cluster, backup, tmp_path):
+    cluster = new_cluster()
+    backup("create", "--dir", cluster.dir)
+    store = tmp_path / "archive"
+    [archive] = store.iterdir()
+    shutil.copytree(archive, tmp_path / "earlier")
+    cluster.client().set("later", 1)
+
+    def state_of(user):
+        return {**os.environ, "XDG_STATE_HOME": str(tmp_path / user)}
+
+    def refusal(user, *args):
+        done = backup(*args, env=state_of(user), check=False)
+        assert done.returncode == 1 and "rolled back" in done.stderr, done
+        return done.stderr
+
+    backup("archive", "--dir", cluster.dir, env=state_of("writer"))
+    fork = ["restore", *to(tmp_path / "fork")]
+
+    # Without any record, the log file that has lost its manifest shows the rollback.
+    for manifest in archive.glob("**/manifest/*2"):
+        manifest.unlink()
+    assert "restore that index" in refusal("stranger", *fork)
+
+    shutil.rmtree(archive)
+    shutil.copytree(tmp_path / "earlier", archive)
+    for command in fork, ["list"], ["verify"]:
+        refusal("writer", *command)
+    for verb in "archive", "create":
+        refusal("stranger", verb, "--dir", cluster.dir)
+    cluster.stop()
+    refusal("stranger", "restore", "--in-place", cluster.dir)
+
+    in_place = ["restore", "--in-place", cluster.dir]
+    for record in refusal("writer", *in_place).split("by deleting ")[1].strip().split(" and "):
+        os.unlink(record)
+    backup(*in_place, env=state_of("writer"))
+    cluster.start()
+    assert cluster.client().keys() == [b"later"]
