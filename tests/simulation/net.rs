@@ -345,6 +345,7 @@ impl Net {
         receiver(Incoming {
             stream: Box::new(callee),
             cluster_id,
+            node_id: from,
             addr: addr(from),
         })?;
         Ok(caller)

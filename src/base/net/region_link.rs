@@ -33,6 +33,9 @@ use crate::transport::{BoxFuture, PeerStream, Stream, rehome};
 
 /// The name under which a node looks for the file beside its peer CA.
 pub const FILE_NAME: &str = "region-link.json";
+/// The file with the link of a pair that has ended after a promotion. It serves only to tell the
+/// other service so.
+pub const FORMER_FILE_NAME: &str = "region-link-former.json";
 /// The ALPN protocol name that distinguishes the link from a client.
 pub const ALPN: &[u8] = b"pontoon-region/1";
 const VERSION: u32 = 1;

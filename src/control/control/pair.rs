@@ -3,6 +3,10 @@
 
 use serde::{Deserialize, Serialize};
 
+/// The warning of both services for as long as it applies.
+pub const STANDBY_SMALLER: &str = "the standby has less memory than its source, and stops \
+    following if the data outgrows it; add memory until it has as much";
+
 /// The role that a primary last reported.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]

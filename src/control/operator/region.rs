@@ -128,6 +128,7 @@ impl Record {
 #[derive(Default)]
 pub(crate) struct Memory {
     link_down_since: Option<Instant>,
+    is_standby_smaller: bool,
     /// Since when a resync has been waiting for a primary.
     resync_waiting_since: Option<Instant>,
     /// The cluster that was found to be superseded, and the index that its archive must reach.
@@ -242,6 +243,7 @@ impl Pass<'_> {
         };
         self.region.status = Some(status);
         self.report_plaintext().await;
+        self.report_smaller_standby().await;
         if has_new_role || has_started {
             self.wake_paired_caches();
         }

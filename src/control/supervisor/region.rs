@@ -17,7 +17,7 @@ use serde::{Deserialize, Serialize};
 
 use pontoon_common::{fs, input, lock_file, secret};
 use pontoon_control::invitation;
-use pontoon_net::region_link::{End, FILE_NAME, Link, parse_secret};
+use pontoon_net::region_link::{End, FILE_NAME, FORMER_FILE_NAME, Link, parse_secret};
 
 use crate::replaced::unless_missing;
 use crate::spec::{self, Spec, new_cluster_id};
@@ -31,6 +31,8 @@ const LOCK: &str = "region-lock";
 const SWITCHING: &str = "copy-incomplete";
 /// The file in which the supervisor describes a copy for other processes.
 pub const PROGRESS_FILE: &str = "copy-progress";
+/// The progress from the end of a copy until its nodes have a primary.
+pub const STARTING_COPY: &str = "starting the nodes of the new copy";
 /// The backup store for a superseded service's data, its master key, and the file that names the
 /// newest archive there.
 pub const UNREPLICATED_STORE: &str = "unreplicated";
@@ -66,6 +68,26 @@ pub fn remove_link(dir: &Path) -> anyhow::Result<()> {
     Ok(fs::sync_dir(dir)?)
 }
 
+/// Revokes the link of the service in `root`, whose pair has ended in this `generation`. After a
+/// promotion, the nodes keep it as the former link, because the old source may still be running.
+pub fn end_link(root: &Path, generation: u64) -> anyhow::Result<()> {
+    if let Some(link) = link(root).ok().flatten().filter(|_| generation > 1) {
+        link_in_shards(root)?;
+        link.write(&root.join(FORMER_FILE_NAME))?;
+    }
+    remove_link(root)
+}
+
+/// The shards of earlier releases were created without names for the files of links.
+fn link_in_shards(root: &Path) -> anyhow::Result<()> {
+    for shard in &shards::dirs(root)?[1..] {
+        if shard.exists() {
+            shards::link_shared_files(shard)?;
+        }
+    }
+    Ok(())
+}
+
 /// The `host:port` at which the other region reaches a service.
 pub fn endpoint(spec: &Spec) -> String {
     format!("{}:{}", spec.host(), spec.port)
@@ -95,12 +117,7 @@ impl Invitation {
     pub fn create(dir: &Path, standby: Option<&str>) -> anyhow::Result<Invitation> {
         let spec = spec::require(dir)?;
         check_supported(dir, &spec)?;
-        // The shards of release 0.4.0 were created without a name for the link.
-        for shard in &shards::dirs(dir)?[1..] {
-            if shard.exists() {
-                shards::link_shared_files(shard)?;
-            }
-        }
+        link_in_shards(dir)?;
 
         let (own, link) = Link::create(&endpoint(&spec), standby.unwrap_or_default())?;
         let service_password = dir.join(SERVICE_PASSWORD);

@@ -2,7 +2,8 @@
 //!
 //! `mirror` applies the source's batches at a standby, `held` makes them wait for the other shards,
 //! `visibility` decides what reads see meanwhile, `time` follows the source's clock, and `roles`
-//! changes the role. The crate `pontoon-region` decides when to do each.
+//! changes the role. `suspension` stops the writes of a source that may have been superseded. The
+//! crate `pontoon-region` decides when to do each.
 //!
 //! Invariant: while [`is_standby`] holds, only this module changes data. Commands, expiry and
 //! eviction cannot, because `Ctx::mutate` refuses them.
@@ -12,6 +13,7 @@ pub mod mirror;
 pub mod restored;
 pub mod roles;
 pub mod roll_forward;
+pub mod suspension;
 #[cfg(test)]
 mod tests;
 pub mod time;
@@ -30,6 +32,8 @@ pub(crate) struct Region {
     /// A link, and the endpoint that its other end has announced.
     announced: Option<(u64, String)>,
     link: LinkState,
+    /// Whether this node may have missed a promotion; see `suspension`.
+    is_out_of_touch: bool,
     /// The boot time at which this primary last set its time back, in microseconds.
     stepped_back_us: u64,
     visibility: visibility::Visibility,
@@ -46,6 +50,8 @@ pub struct LinkState {
     pub is_diverged: bool,
     /// Whether the source's disks are encrypted, and the standby's are not.
     pub is_standby_unencrypted: bool,
+    /// Whether the standby has less memory than the source.
+    pub is_standby_smaller: bool,
     /// Why changes are not flowing, and what to do about it.
     pub problem: String,
     /// The internal time up to which the standby has all changes, or 0 if that is unknown.
@@ -107,10 +113,11 @@ pub fn is_standby(state: &EngineState) -> bool {
     Following::of(&state.ks.system).is_some() || state.region.seen.is_some() && is_outranked(state)
 }
 
-/// Whether another server decides all changes: the source region, or that of REPLICAOF.
+/// Whether another server decides all changes, or may do so: the source region, or that of
+/// REPLICAOF.
 #[inline]
 pub fn follows(state: &EngineState) -> bool {
-    state.settings.follows || is_standby(state)
+    state.settings.follows || is_standby(state) || suspension::is_active(state)
 }
 
 /// The highest generation that the other end of `link` has reported.

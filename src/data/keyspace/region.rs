@@ -55,6 +55,8 @@ pub struct Pairing {
     pub second_endpoint: String,
     /// The other service cannot follow before it takes a copy, as after a forced promotion.
     pub awaits_copy: bool,
+    /// The source refuses writes until the other service has reported its generation.
+    pub is_suspended: bool,
 }
 
 /// Why a service accepts no writes.
@@ -214,6 +216,9 @@ impl Pairing {
         if let Some(start) = &self.start {
             start.put(&mut row);
         }
+        if self.is_suspended {
+            put_u64(&mut row, 1);
+        }
         row
     }
 
@@ -234,6 +239,7 @@ impl Pairing {
                 0 => None,
                 _ => Some(Position::get(rest)?),
             },
+            is_suspended: !rest.is_empty() && get_u64(rest)? != 0,
         })
     }
 }
@@ -334,13 +340,21 @@ mod tests {
             standby_version: 5,
             second_endpoint: "e".into(),
             awaits_copy: false,
+            is_suspended: false,
         };
         let row = [
             7, 8, 9, 1, b'd', 10, 11, 5, 1, b'e', 0, 1, 1, b'c', 2, 3, 4, 5, 6,
         ];
         assert_eq!(pairing.encode(), row);
-        assert_eq!(Pairing::decode(&row), Ok(pairing));
+        assert_eq!(Pairing::decode(&row), Ok(pairing.clone()));
         assert!(Pairing::decode(&row[..12]).is_err());
+
+        let suspended = Pairing {
+            is_suspended: true,
+            ..pairing
+        };
+        assert_eq!(suspended.encode(), [&row[..], &[1]].concat());
+        assert_eq!(Pairing::decode(&suspended.encode()), Ok(suspended));
 
         let following = Following {
             stage: Stage::Superseded,

@@ -5,6 +5,7 @@ use std::sync::{Arc, Weak};
 use anyhow::Context;
 
 use pontoon_config as config;
+use pontoon_engine::EngineState;
 use pontoon_net::region_link::FILE_NAME;
 use pontoon_net::transport::{BoxFuture, Stream};
 use pontoon_raft::group::Group;
@@ -96,5 +97,9 @@ impl Service for ServerShards {
         if let Some(server) = self.0.upgrade() {
             server_region::notify_shard(&server);
         }
+    }
+
+    fn store_setting(&self, core: &mut EngineState, name: &str, value: &str) {
+        pontoon_server::commands::config::store_entry(core, name, value);
     }
 }

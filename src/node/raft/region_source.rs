@@ -7,7 +7,7 @@
 use std::sync::Arc;
 
 use futures_util::future::join_all;
-use openraft::rt::WatchReceiver as _;
+use openraft::rt::{Instant as _, WatchReceiver as _};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 
@@ -31,6 +31,19 @@ pub fn log_limit_bytes(group: &Group) -> u64 {
 /// Whether this node's disk is encrypted.
 pub fn is_encrypted(group: &Group) -> bool {
     pontoon_disk_key::key_for(&group.incoming).is_ok_and(|key| key.is_some())
+}
+
+/// Whether this node has just heard from a leader that is another data node.
+pub fn hears_primary(group: &Group) -> bool {
+    let metrics = group.raft.server_metrics();
+    let metrics = metrics.borrow_watched();
+    let membership = metrics.membership_config.membership();
+    let leader = metrics.current_leader;
+    let leader = leader.and_then(|id| membership.get_node(&id));
+
+    let contact = metrics.last_leader_contact.as_ref();
+    let is_recent = contact.is_some_and(|at| at.elapsed() < group.options.election_timeout_max);
+    is_recent && leader.is_some_and(|node| node.data)
 }
 
 /// Reads about `max_bytes` of the entries from `first` to `last`, which must be applied.

@@ -9,15 +9,17 @@ use tokio::time::Instant;
 use tonic::{Request, Response, Status};
 
 use pontoon_engine::EngineState;
-use pontoon_engine::region::{self, Role, roles};
+use pontoon_engine::region::{self, Role, roles, suspension};
 use pontoon_keyspace::clock_offset::ClockOffset;
 use pontoon_keyspace::region::{Following, Pairing, Stage};
+use pontoon_proto::region_order::Kind;
 use pontoon_proto::regions_server::{Regions, RegionsServer};
 use pontoon_proto::{Empty, RegionPromotion, RegionRole, RegionStatus};
 use pontoon_raft::listener::BoxService;
 
 use crate::primary::Primary;
 use crate::shards::requests;
+use crate::suspension::SUSPENDED;
 pub use crate::wire::Error;
 use crate::{Region, driver};
 
@@ -30,7 +32,8 @@ const LINK_TIMEOUT: Duration = Duration::from_secs(5);
 const SHARDS_TIMEOUT: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
-const AFTER_FORCE: &str = "this service was promoted by force, and the old source accepts writes until it reaches this one";
+const AFTER_FORCE: &str = "this service was promoted by force, and an old source that is still \
+    running accepts writes until it reaches this one";
 
 pub(crate) fn status_of(core: &EngineState) -> RegionStatus {
     let status = region::status(core);
@@ -51,6 +54,8 @@ pub(crate) fn status_of(core: &EngineState) -> RegionStatus {
         superseded: stage == Some(Stage::Superseded),
         is_lag_unknown: !status.is_lag_known,
         is_standby_unencrypted: status.link.is_standby_unencrypted,
+        is_standby_smaller: status.link.is_standby_smaller,
+        is_suspended: suspension::is_active(core),
         ..RegionStatus::default()
     };
     // Controllers of every release show no lag without this time.
@@ -59,12 +64,15 @@ pub(crate) fn status_of(core: &EngineState) -> RegionStatus {
     }
 
     let awaits_copy = Pairing::of(&core.ks.system).is_some_and(|pairing| pairing.awaits_copy);
-    if status.role == Role::Source && awaits_copy {
-        reported.problem = match reported.problem.as_str() {
-            "" => AFTER_FORCE.into(),
-            problem => format!("{AFTER_FORCE}; {problem}"),
-        };
-    }
+    let context = match status.role {
+        _ if reported.is_suspended => SUSPENDED,
+        Role::Source if awaits_copy => AFTER_FORCE,
+        _ => return reported,
+    };
+    reported.problem = match reported.problem.as_str() {
+        "" => context.into(),
+        problem => format!("{context}; {problem}"),
+    };
     reported
 }
 
@@ -83,9 +91,21 @@ impl Region {
         Primary::of(&self.group)
     }
 
-    /// Makes this standby the source without the other region. Returns the status before that.
+    /// Makes this standby the source without the other region, or lets a suspended source accept
+    /// writes. Returns the status before that.
     pub async fn promote_by_force(&self) -> Result<RegionStatus, Error> {
         let primary = self.primary()?;
+        if !primary.with(|core| region::is_standby(core)).await? {
+            let before = requests::status(self, primary).await?;
+            if before.is_suspended {
+                requests::order_others(self, primary, Kind::Resume).await?;
+                let resumed = primary.commit(|core| suspension::store(core, false));
+                resumed.await?;
+                tracing::warn!("accepting writes without an answer from the other region");
+                return Ok(before);
+            }
+        }
+
         let has_shards =
             primary.with(|core| region::is_standby(core) && requests::has_shards(self, core));
         if has_shards.await? {
@@ -193,7 +213,7 @@ impl Region {
     pub async fn detach(&self) -> Result<RegionStatus, Error> {
         let primary = self.primary()?;
         if !primary.with(|core| region::is_standby(core)).await? {
-            requests::detach(self, primary).await?;
+            requests::order_others(self, primary, Kind::Detach).await?;
         }
 
         let detached = primary.commit(|core| {
@@ -234,6 +254,7 @@ async fn await_short_lag(
         let is_settled = [status.wanted_shards, status.settled_shards] == [status.listed_shards; 2];
         let is_ready = status.link_up && is_settled && status.lag_ms <= HANDOVER_LAG_MAX_MS;
         match role {
+            _ if status.is_suspended => return Err(Error::refused(status.problem)),
             Role::Unpaired => return Err(not_paired()),
             Role::Source => return Ok(status),
             Role::Standby(Stage::Follows) if is_ready => return Ok(status),

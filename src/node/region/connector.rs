@@ -4,6 +4,7 @@
 //! restart.
 
 use std::path::PathBuf;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -12,10 +13,11 @@ use tokio::runtime::Handle;
 use tokio::sync::Semaphore;
 
 use pontoon_common::background;
-use pontoon_net::region_link::{End, Link, Receiver};
+use pontoon_net::region_link::{End, FORMER_FILE_NAME, Link, Receiver};
 use pontoon_net::transport::{BoxFuture, Stream};
 
 use crate::Region;
+use crate::wire::{Connection, DETACHED, Error};
 
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 /// The most connections from the other region, including handshakes. Further ones are closed.
@@ -66,11 +68,20 @@ impl LinkFile {
         link.with_context(|| format!("{} does not exist", self.0.display()))
     }
 
+    /// The link of a pair that has ended, if the next handshake is to use it. A handshake does not
+    /// show which link the caller has, so that one is tried after the current one `has_failed`.
+    async fn former(&self, has_failed: bool) -> Option<Link> {
+        let file = LinkFile(self.0.with_file_name(FORMER_FILE_NAME));
+        let former = file.read().await.ok()??;
+        (has_failed || matches!(self.read().await, Ok(None))).then_some(former)
+    }
+
     /// Returns the function that has `region` serve the other end's connections, on the caller's
     /// runtime.
     pub fn receiver(self, region: Weak<Region>) -> Receiver {
         let runtime = Handle::current();
         let permits = Arc::new(Semaphore::new(CONNECTIONS_MAX));
+        let has_failed = Arc::new(AtomicBool::new(false));
 
         Arc::new(move |start, revoked| {
             let permit = permits.clone().try_acquire_owned().ok();
@@ -79,9 +90,20 @@ impl LinkFile {
             };
 
             let file = self.clone();
+            let has_failed = has_failed.clone();
             runtime.spawn(async move {
-                let handshake = async { file.require().await?.accept(start).await };
-                match tokio::time::timeout(HANDSHAKE_TIMEOUT, handshake).await {
+                let former = file.former(has_failed.load(Relaxed)).await;
+                let handshake = async {
+                    match &former {
+                        Some(link) => link.accept(start).await,
+                        None => file.require().await?.accept(start).await,
+                    }
+                };
+                let accepted = tokio::time::timeout(HANDSHAKE_TIMEOUT, handshake).await;
+                has_failed.store(former.is_none() && !matches!(accepted, Ok(Ok(_))), Relaxed);
+
+                match accepted {
+                    Ok(Ok(stream)) if former.is_some() => refuse_former_peer(stream).await,
                     Ok(Ok(stream)) => tokio::select! {
                         () = region.clone().serve(stream) => {}
                         () = revoked => region.changed.notify_one(),
@@ -92,6 +114,18 @@ impl LinkFile {
                 drop(permit);
             });
         })
+    }
+}
+
+/// Tells the other end of a former link that the pair has ended. An old source stops its writes.
+async fn refuse_former_peer(stream: Stream) {
+    let mut connection = Connection::new(stream);
+    if connection.reader.receive().await.is_ok() {
+        let text = format!(
+            "{DETACHED}; to use this service on its own, force the promotion of this service, and \
+             detach it too"
+        );
+        connection.writer.report(&Error::Refused(text)).await;
     }
 }
 

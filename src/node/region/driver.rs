@@ -7,15 +7,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use pontoon_engine::EngineState;
-use pontoon_engine::region::{self, Role, held, roles};
+use pontoon_engine::region::{self, Role, held, roles, suspension};
 use pontoon_keyspace::region::{Following, Stage};
-use pontoon_proto::RegionHello;
+use pontoon_proto::{RegionHello, RegionRole};
 
 use crate::connector::Peer;
 use crate::decision::{self, Step};
 use crate::primary::Primary;
-use crate::wire::{self, Connection, Error};
-use crate::{Region, standby};
+use crate::suspension::{Contact, ask_if_active};
+use crate::wire::{self, Connection, DETACHED, Error};
+use crate::{Region, revocations, standby};
 
 /// How often a node checks whether it has become the primary of a paired service.
 pub(crate) const IDLE_INTERVAL: Duration = Duration::from_millis(200);
@@ -25,10 +26,18 @@ const RECONNECT_DELAY: Duration = Duration::from_millis(200);
 const CALL_INTERVAL: Duration = Duration::from_secs(1);
 
 pub(crate) async fn run(region: Arc<Region>) {
+    let mut contact = Contact::now();
     loop {
         let delay = match Primary::of(&region.group) {
-            Ok(primary) => take_step(&region, primary).await,
-            Err(_) => IDLE_INTERVAL,
+            Ok(primary) => {
+                let delay = take_step(&region, primary).await;
+                contact = Contact::now();
+                delay
+            }
+            Err(_) => {
+                contact.review(&region.group).await;
+                IDLE_INTERVAL
+            }
         };
         if !delay.is_zero() {
             let _ = tokio::time::timeout(delay, region.changed.notified()).await;
@@ -40,10 +49,13 @@ pub(crate) async fn run(region: Arc<Region>) {
 async fn take_step(region: &Region, primary: Primary<'_>) -> Duration {
     let role = primary.with(|core| {
         region::time::settle(core);
+        let is_suspended = suspension::is_active(core);
+        suspension::store(core, is_suspended);
         region::role(core)
     });
     let result = match role.await {
-        Ok(Role::Unpaired | Role::Standby(Stage::Promoting)) | Err(_) => return IDLE_INTERVAL,
+        Ok(Role::Standby(Stage::Promoting)) | Err(_) => return IDLE_INTERVAL,
+        Ok(Role::Unpaired) => ask_if_active(region, primary).await.map(|()| IDLE_INTERVAL),
         Ok(Role::Source) => watch_standby(region, primary).await,
         Ok(Role::Standby(Stage::Follows | Stage::HandedOver)) => follow(region, primary).await,
         Ok(Role::Standby(stage)) => await_copy(region, primary, stage).await,
@@ -88,8 +100,16 @@ pub(crate) async fn call(
     let peer = find_peer(region, primary).await?;
     let mut own = primary.hello(peer.link).await?;
     own.shard = region.shards.own().into();
+    let unsent = primary.with(|core| revocations::unsent(region, core));
+    own.revocations = unsent.await?;
+
     let (connection, theirs) = wire::call(&*region.connector, &peer, own.clone()).await?;
     primary.observe(&peer, &theirs).await?;
+    let is_writable = matches!(theirs.role(), RegionRole::Source | RegionRole::Unpaired);
+    if is_writable && !own.revocations.is_empty() {
+        let sent = std::mem::take(&mut own.revocations);
+        region.sent_revocations.send_replace(sent);
+    }
     Ok((connection, own, theirs))
 }
 
@@ -109,6 +129,9 @@ async fn watch_standby(region: &Region, primary: Primary<'_>) -> Result<Duration
         Ok((_, own, theirs)) => decision::for_source(&own, &theirs),
         Err(error) => error,
     };
+    if matches!(&problem, Error::Refused(text) if text.starts_with(DETACHED)) {
+        primary.with(|core| suspension::store(core, true)).await?;
+    }
     if primary.with(|core| region::is_standby(core)).await? {
         return Ok(Duration::ZERO);
     }
@@ -204,9 +227,13 @@ async fn await_copy(
         }
         _ => "the standby is waiting for its supervisor to take a new copy",
     };
-    primary.report_down(&Error::refused(text)).await;
 
     // A forced promotion of this service must outrank whatever the other has become.
-    let _ = call(region, primary).await;
+    let called = call(region, primary).await.map(drop);
+    let problem = match called {
+        Err(refusal @ Error::Refused(_)) => refusal,
+        _ => Error::refused(text),
+    };
+    primary.report_down(&problem).await;
     Ok(CALL_INTERVAL)
 }

@@ -5,7 +5,9 @@
 //! source's committed entries (`source`), and proposes their changes as its own (`standby`). Its
 //! first data is a checkpoint (`copy`). Operators promote it through `admin`. With `shards`, each
 //! shard does all this with its counterpart, and shard 0 keeps them in step. Each connection starts
-//! with a comparison of the two services' data (`history`, `verification`).
+//! with a comparison of the two services' data (`history`, `verification`). A source that may have
+//! missed a promotion waits for the other region (`suspension`), and one that has missed it sends
+//! its `revocations`.
 //!
 //! Invariants:
 //! - A service reports only committed state to the other, and stores everything that it must not
@@ -24,31 +26,27 @@ mod gap;
 mod history;
 mod primary;
 pub mod restored;
+mod revocations;
 mod shards;
 mod source;
 mod standby;
+mod suspension;
 mod verification;
 mod wire;
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use tokio::sync::{Notify, watch};
 
-use pontoon_common::fault_injection;
-use pontoon_engine::{Engine, region};
 use pontoon_net::transport::Stream;
-use pontoon_proto::RegionHello;
 use pontoon_raft::group::Group;
 
 use self::connector::Connector;
 pub use self::decision::RESYNC;
 pub use self::shards::Service;
 use self::shards::Shards;
+pub use self::suspension::check_generation;
 use self::wire::Connection;
-
-/// How long a starting node waits for the other region.
-const START_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// One data node's part in a pair of regions. It is idle unless the node is the primary.
 pub struct Region {
@@ -62,6 +60,8 @@ pub struct Region {
     follower: watch::Sender<String>,
     /// The token with which an operator is waiting for a handover, or 0.
     handover: watch::Sender<u64>,
+    /// The lists of revocations that the other region has last received from this node.
+    sent_revocations: watch::Sender<String>,
     /// Held during an operator's change.
     changing: tokio::sync::Mutex<()>,
     /// Held while a switchover for the standby's sake is prepared; see `gap`.
@@ -82,6 +82,7 @@ impl Region {
             changed: Notify::new(),
             follower: watch::Sender::default(),
             handover: watch::Sender::new(0),
+            sent_revocations: watch::Sender::default(),
             changing: Default::default(),
             switching: Default::default(),
         });
@@ -103,27 +104,4 @@ impl Region {
             tracing::debug!(%error, "connection from another shard closed");
         }
     }
-}
-
-/// Asks the other region for its generation. A node does this before it can become the primary, so
-/// that a source which returns after a forced promotion accepts no write. Returns false if the node
-/// has a link, but no address for it.
-pub async fn check_generation(engine: &Engine, connector: &dyn Connector, shard: u16) -> bool {
-    let Ok(Some(peer)) = connector.peer().await else {
-        return true;
-    };
-    let announced = region::announced_endpoint(&*engine.locked().await, peer.link);
-    let peer = peer.or_at(&announced);
-
-    let hello = RegionHello {
-        shard: shard.into(),
-        ..RegionHello::default()
-    };
-    let call = wire::call(connector, &peer, hello);
-    if let Ok(Ok((_, theirs))) = tokio::time::timeout(START_TIMEOUT, call).await
-        && !fault_injection::is("returning-source-writes")
-    {
-        region::observe_generation(&mut *engine.locked().await, peer.link, theirs.generation);
-    }
-    !peer.endpoint.is_empty()
 }

@@ -6,8 +6,8 @@
 use std::time::Duration;
 
 use pontoon_common::fault_injection;
-use pontoon_engine::region::{self, Role, roles};
-use pontoon_engine::{Engine, EngineState, durability};
+use pontoon_engine::region::{self, Role, roles, suspension};
+use pontoon_engine::{Engine, EngineState, durability, tiering};
 use pontoon_keyspace::region::{Pairing, Stage};
 use pontoon_proto::{RegionDisk, RegionHello, RegionRole};
 use pontoon_raft::group::Group;
@@ -124,6 +124,7 @@ impl<'a> Primary<'a> {
                 start: start.map(wire::to_wire),
                 is_diverged,
                 disk: disk.into(),
+                memory_bytes: tiering::options(core).plan_bytes,
                 ..RegionHello::default()
             }
         })
@@ -131,15 +132,11 @@ impl<'a> Primary<'a> {
     }
 
     /// Records the other service's endpoint, and stops this service's writes if `theirs` shows
-    /// that it is no longer the source.
+    /// that it is no longer the source. Otherwise, it ends their suspension.
     pub(crate) async fn observe(self, peer: &Peer, theirs: &RegionHello) -> Result<(), Error> {
-        if fault_injection::is("returning-source-writes") {
-            return Ok(());
-        }
-
         let own_disk = self.disk();
         self.with(|core| {
-            compare_disks(core, own_disk, theirs);
+            compare_nodes(core, own_disk, theirs);
             if !theirs.endpoint.is_empty() {
                 roles::record_endpoint(core, peer.link, wire::one_line(&theirs.endpoint));
             }
@@ -151,7 +148,12 @@ impl<'a> Primary<'a> {
                 && own == Some(theirs.generation);
 
             let bonus = u64::from(is_tied && peer.wins_ties);
-            region::observe_generation(core, peer.link, theirs.generation.saturating_add(bonus));
+            observe_generation(core, peer.link, theirs.generation.saturating_add(bonus));
+
+            if describes_service(theirs) && suspension::is_active(core) {
+                suspension::store(core, false);
+                tracing::info!("the other region was not promoted, so this one accepts writes");
+            }
         })
         .await
     }
@@ -201,19 +203,34 @@ pub(crate) fn record_up(core: &mut EngineState) {
     }
 }
 
-/// Records whether the standby stores the data of an encrypted source unencrypted.
-fn compare_disks(core: &mut EngineState, own: RegionDisk, theirs: &RegionHello) {
-    // A request for a copy, or from a node that is starting, describes no service.
-    if theirs.cluster_id.is_empty() {
+/// Records the other region's generation, unless a test has injected the bug of ignoring it.
+pub(crate) fn observe_generation(core: &mut EngineState, link: u64, generation: u64) {
+    if !fault_injection::is("returning-source-writes") {
+        region::observe_generation(core, link, generation);
+    }
+}
+
+/// A request for a copy, or from a node that is starting, describes no service.
+fn describes_service(hello: &RegionHello) -> bool {
+    !hello.cluster_id.is_empty()
+}
+
+/// Records whether the standby lacks its source's encryption, or some of its memory.
+fn compare_nodes(core: &mut EngineState, own_disk: RegionDisk, theirs: &RegionHello) {
+    if !describes_service(theirs) {
         return;
     }
 
-    let source_and_standby = match (region::role(core), theirs.role()) {
-        (Role::Source, RegionRole::Standby | RegionRole::HandedOver) => [own, theirs.disk()],
-        (Role::Standby(_), RegionRole::Source) => [theirs.disk(), own],
-        _ => return,
-    };
-    let is_unencrypted = source_and_standby == [RegionDisk::Encrypted, RegionDisk::Unencrypted];
+    let own = (own_disk, tiering::options(core).plan_bytes);
+    let other = (theirs.disk(), theirs.memory_bytes);
+    let [(source_disk, source_bytes), (standby_disk, standby_bytes)] =
+        match (region::role(core), theirs.role()) {
+            (Role::Source, RegionRole::Standby | RegionRole::HandedOver) => [own, other],
+            (Role::Standby(_), RegionRole::Source) => [other, own],
+            _ => return,
+        };
+    let is_unencrypted =
+        source_disk == RegionDisk::Encrypted && standby_disk == RegionDisk::Unencrypted;
 
     let link = region::link_mut(core);
     if is_unencrypted && !link.is_standby_unencrypted {
@@ -223,4 +240,5 @@ fn compare_disks(core: &mut EngineState, own: RegionDisk, theirs: &RegionHello) 
         );
     }
     link.is_standby_unencrypted = is_unencrypted;
+    link.is_standby_smaller = (1..source_bytes).contains(&standby_bytes);
 }

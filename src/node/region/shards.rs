@@ -20,6 +20,7 @@ use std::sync::Arc;
 
 use tokio::sync::{Mutex, Notify, watch};
 
+use pontoon_engine::EngineState;
 use pontoon_keyspace::shard::Ownership;
 use pontoon_net::transport::{BoxFuture, Stream};
 
@@ -39,6 +40,9 @@ pub trait Service: Send + Sync {
 
     /// Reports that this shard's role or slot map has changed.
     fn notify(&self);
+
+    /// Changes a setting of the service, if this node can write.
+    fn store_setting(&self, core: &mut EngineState, name: &str, value: &str);
 }
 
 pub(crate) struct Shards {

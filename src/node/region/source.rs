@@ -14,6 +14,7 @@ use pontoon_keyspace::region::{Pairing, Stage};
 use pontoon_keyspace::shard::Ownership;
 use pontoon_proto::{
     RegionCopy, RegionCopyHeader, RegionEntries, RegionHello, RegionPosition, RegionProgress,
+    RegionRole,
 };
 use pontoon_raft::region_source;
 use pontoon_wal::Log;
@@ -21,7 +22,7 @@ use pontoon_wal::Log;
 use crate::history::{self, Verdict};
 use crate::primary::{Primary, record_up};
 use crate::wire::{Body, Connection, Error, Reader, Writer};
-use crate::{Region, decision, driver, gap, shards};
+use crate::{Region, decision, driver, gap, revocations, shards};
 
 /// How long new entries gather. Waking for each commit would cost the source more CPU time.
 const SEND_INTERVAL: Duration = Duration::from_millis(10);
@@ -103,6 +104,24 @@ fn has_other_standby(region: &Region, theirs: &RegionHello) -> bool {
     region.follower.receiver_count() > 0 && *region.follower.borrow() != theirs.cluster_id
 }
 
+/// Fails if `theirs` asks for a first copy, although another service has used the invitation.
+fn check_invitation(core: &EngineState, link: u64, theirs: &RegionHello) -> Result<(), Error> {
+    let is_new = theirs.role() == RegionRole::Standby
+        && theirs.generation == 0
+        && theirs.cluster_id.is_empty()
+        && !theirs.endpoint.is_empty();
+    let pairing = Pairing::of(&core.ks.system).filter(|pairing| pairing.link == link);
+    let known = pairing.map_or("", |pairing| &pairing.second_endpoint);
+    if !is_new || known.is_empty() || known == theirs.endpoint {
+        return Ok(());
+    }
+
+    Err(Error::refused(format!(
+        "the source already has another standby, at {known}, and an invitation serves only one; \
+         to replace that standby, detach the source, and create a new invitation"
+    )))
+}
+
 /// Answers the first message, and checks the request that follows it.
 async fn answer<'a>(
     region: &'a Region,
@@ -112,11 +131,15 @@ async fn answer<'a>(
     let primary = Primary::of(&region.group)?;
     let peer = driver::find_peer(region, primary).await?;
 
+    let checked = primary.with(|core| check_invitation(core, peer.link, &theirs));
+    checked.await??;
+
     // After a restart, the source must ask its real standby whether that has been promoted.
     if has_other_standby(region, &theirs) {
         theirs.endpoint.clear();
     }
     primary.observe(&peer, &theirs).await?;
+    revocations::receive(region, primary, std::mem::take(&mut theirs.revocations)).await?;
 
     let own = primary.hello(peer.link).await?;
     connection.writer.send(Body::Hello(own)).await?;

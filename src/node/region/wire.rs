@@ -29,6 +29,9 @@ const SPLICE_BUFFER_LEN: usize = 64 * 1024;
 /// How a source's refusal of a diverged standby starts. Every release sends and expects these words.
 pub(crate) const DIVERGED: &str = "the source lacks changes that the standby has";
 
+/// How the refusal of a service starts that was promoted, and has ended the pair since.
+pub(crate) const DETACHED: &str = "the other service was promoted, and has ended the pair";
+
 /// Why changes have stopped flowing.
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum Error {

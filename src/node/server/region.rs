@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 
 use pontoon_engine::EngineState;
 use pontoon_engine::command::CommandError;
-use pontoon_engine::region::{self, Role};
+use pontoon_engine::region::{self, Role, suspension};
 use pontoon_keyspace::SystemTables;
 use pontoon_keyspace::region::Following;
 use pontoon_keyspace::system::Table;
@@ -28,6 +28,11 @@ const SCRIPTS_BYTES_MAX: usize = 4 << 20;
 
 pub(crate) const IS_STANDBY: CommandError = CommandError::new(
     "READONLY this service is a standby region; promote it with `pontoon dev promote`",
+);
+
+pub(crate) const IS_SUSPENDED: CommandError = CommandError::new(
+    "READONLY this service has not reached its standby region, which may have been promoted; the \
+     service's status has the cause and the fix",
 );
 
 /// Serves a connection that another shard has opened with [`connect_to_shard`].
@@ -99,9 +104,9 @@ pub(crate) fn keep_script(server: &Server, sha: &str, body: &[u8]) {
 }
 
 /// Returns the host, port and link of the server that this service follows: its source region, or
-/// else that of REPLICAOF.
+/// else that of REPLICAOF. A suspended source names its standby, so that no balancer chooses it.
 pub(crate) fn upstream(server: &Server, core: &EngineState) -> Option<(String, u16, Link)> {
-    if !region::is_standby(core) {
+    if !region::is_standby(core) && !suspension::is_active(core) {
         let (host, port) = server.follow.source()?;
         return Some((host, port, server.follow.link()));
     }
@@ -136,8 +141,12 @@ pub(crate) fn info_fields(core: &EngineState) -> Vec<(&'static str, String)> {
         }
 
         let is_unencrypted = u8::from(status.link.is_standby_unencrypted);
+        let is_smaller = u8::from(status.link.is_standby_smaller);
+        let is_suspended = u8::from(suspension::is_active(core));
         fields.extend([
             ("region_standby_unencrypted", is_unencrypted.to_string()),
+            ("region_standby_smaller", is_smaller.to_string()),
+            ("region_suspended", is_suspended.to_string()),
             ("region_peer", status.link.peer),
             ("region_problem", status.link.problem),
         ]);

@@ -205,13 +205,13 @@ impl Api {
     }
 }
 
-fn roots(config: &Json) -> anyhow::Result<rustls::RootCertStore> {
-    let mut roots = rustls::RootCertStore::empty();
+fn roots(config: &Json) -> anyhow::Result<pontoon_net::tls::Roots> {
+    let mut roots = pontoon_net::tls::Roots::default();
     let file = std::env::var_os("PONTOON_CONSOLE_CA").filter(|path| !path.is_empty());
     match (config["ca"].as_str(), file) {
         (Some(pem), _) => {
             let certificates = pontoon_pem::server_authorities(pem.as_bytes());
-            roots.add_parsable_certificates(certificates.map_err(|error| {
+            roots.add_parsable(certificates.map_err(|error| {
                 anyhow!("ca holds no certificate ({error}); to read a file, use file(\"ca.pem\")")
             })?);
             ensure!(
@@ -224,7 +224,7 @@ fn roots(config: &Json) -> anyhow::Result<rustls::RootCertStore> {
             roots = read.map_err(|error| anyhow!("PONTOON_CONSOLE_CA: {error}"))?;
         }
         (None, None) => {
-            roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
+            roots.add_parsable(rustls_native_certs::load_native_certs().certs);
         }
     }
     Ok(roots)

@@ -159,7 +159,8 @@ def test_an_unencrypted_standby_of_an_encrypted_source_is_reported(new_cluster, 
     code, text = check_at_terminal(*flags)
     assert code != 0 and "--allow-unencrypted" in text
     assert check_at_terminal(*flags, "--allow-unencrypted")[0] == 0
-    assert "unencrypted" in pontoon("dev", "--check", "--port", free_port(), *flags).stderr
+    in_script = pontoon("dev", "--check", "--port", free_port(), *flags, check=False)
+    assert in_script.returncode != 0 and "--allow-unencrypted" in in_script.stderr
 
     # An invitation of release 0.5.0 lacks this field.
     invitation = json.loads(file.read_text())

@@ -10,10 +10,11 @@ import redis
 
 import datasets
 import tiered_data
-from harness import metrics, pontoon, wait_for
+from harness import Cluster, metrics, pontoon, wait_for
 from ports import free_port
 from regions import (
     cluster_id,
+    cut_at_rest,
     dev,
     refusal,
     region,
@@ -219,10 +220,20 @@ def test_a_fork_of_the_standby_does_not_join_the_pair(new_cluster, stack, tmp_pa
 
 def test_a_second_standby_from_one_invitation_is_refused(new_cluster, stack, tmp_path):
     east = new_cluster()
-    west, _ = start_standby(stack, east, "hobbyist")
-    west.stop()
+    west, link = start_standby(stack, east, "hobbyist")
     invitation = west.args[west.args.index("--standby-of") + 1]
-    other = new_cluster("hobbyist", "--standby-of", invitation, directory=tmp_path / "other")
+    other = Cluster(tmp_path / "other", "hobbyist", ["--standby-of", invitation])
+    stack.callback(other.stop)
+
+    # The source gives a first copy only to the endpoint that its standby has last announced.
+    cut_at_rest(link, west)
+    file = west.dir / "region-link.json"
+    endpoint = f"localhost:{other.args[other.args.index('--port') + 1]}"
+    file.write_text(json.dumps(json.loads(file.read_text()) | {"own": endpoint}))
+    link.heal()
+    wait_equal(east, west)
+    west.stop()
+    other.start()
     wait_equal(east, other)
 
     west.start()

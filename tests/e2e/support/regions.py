@@ -182,3 +182,8 @@ def roll_back(service, copy):
     shutil.rmtree(service.dir)
     shutil.move(copy, service.dir)
     service.start()
+
+    # A source that cannot reach its standby waits for an operator.
+    status = wait_for("the role", lambda: (own := region(service))["role"] != "unknown" and own)
+    if status.get("suspended"):
+        dev("promote", service, "--force")

@@ -10,7 +10,7 @@ use rand::Rng;
 use rand::seq::{IndexedRandom, SliceRandom};
 use tokio::sync::oneshot::{self, error::TryRecvError};
 
-use pontoon_engine::region::Role;
+use pontoon_engine::region::{Role, suspension};
 use pontoon_keyspace::region::{Pairing, Stage};
 use pontoon_proto::RegionStatus;
 use pontoon_raft::region_source;
@@ -188,15 +188,23 @@ impl World {
     fn overrun_log(&mut self) -> Result<(), Violated> {
         self.set_link_cut(true);
         self.shared.is_flooding.set(true);
-        self.run_until("log: the source keeps it without a limit", |world| {
-            world.primary(world.source).is_some_and(|(_, handles)| {
+        self.retry("log: the source keeps it without a limit", |world| {
+            // A source that has restarted behind the partition needs the operator's word.
+            let primary = world.primary(world.source);
+            if primary.is_some_and(|(_, own)| suspension::is_active(&own.server.engine.lock())) {
+                let resume = |region: Arc<Region>| async move { region.promote_by_force().await };
+                world.call(world.source, resume)?;
+            }
+
+            let is_purged = world.primary(world.source).is_some_and(|(_, handles)| {
                 let log = &handles.group.log;
                 let claim = Pairing::of(&handles.server.engine.lock().ks.system).map(|p| p.claim);
                 let is_long = log.bytes_after(claim.unwrap_or(0))
                     > region_source::log_limit_bytes(&handles.group);
                 world.shared.is_flooding.set(!is_long);
                 log.purged().map(|id| id.index) > claim
-            })
+            });
+            Ok(is_purged.then_some(()))
         })?;
 
         self.shared.is_flooding.set(false);

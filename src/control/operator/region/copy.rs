@@ -48,7 +48,9 @@ pub(super) struct Failure {
 impl Pass<'_> {
     /// Adds a new standby's first node, once the Secret `invitation` is usable.
     pub(crate) async fn create_standby(&mut self, invitation: &str) -> anyhow::Result<()> {
-        let source = self.read_invitation(invitation).await?.link.peer;
+        let invitation = self.read_invitation(invitation).await?;
+        self.check_plaintext(&invitation)?;
+        let source = invitation.link.peer;
 
         self.state.region.role = Role::Standby;
         self.set_following(true);

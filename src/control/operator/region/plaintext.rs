@@ -1,6 +1,10 @@
-//! Warns of a standby that stores the data of an encrypted source unencrypted.
+//! Refuses to create an unencrypted standby of an encrypted source, and warns of one that exists.
 //!
-//! Invariant: this never stops or degrades a cache, so a manifest for release 0.5.0 keeps working.
+//! Invariant: this never stops or degrades a cache that has its data.
+
+use anyhow::ensure;
+
+use pontoon_control::invitation::Invitation;
 
 use crate::reconcile::Pass;
 
@@ -11,6 +15,17 @@ const WARNING: &str = "the source's disks are encrypted, but the standby stores 
     spec.region.allowUnencrypted";
 
 impl Pass<'_> {
+    /// Fails if a standby from `invitation` would be unencrypted without the user's consent.
+    pub(super) fn check_plaintext(&self, invitation: &Invitation) -> anyhow::Result<()> {
+        let is_allowed = self.region_options().allow_unencrypted == Some(true);
+        ensure!(
+            !invitation.encrypted_disks || self.cache.spec.disk_encryption.is_some() || is_allowed,
+            "the source's disks are encrypted, but this standby would store the same data \
+             unencrypted; set spec.diskEncryption, or confirm with spec.region.allowUnencrypted"
+        );
+        Ok(())
+    }
+
     /// The value of `status.region.warning`.
     pub(super) fn plaintext_warning(&self) -> Option<String> {
         let status = self.region.status.as_ref()?;

@@ -6,7 +6,8 @@ use std::time::{Duration, Instant};
 
 use pontoon_backup::now_ms;
 use pontoon_common::time::{millis, stamp};
-use pontoon_kube::names::request;
+use pontoon_control::pair::STANDBY_SMALLER;
+use pontoon_kube::names::{reason, request};
 use pontoon_kube::region::RegionReport;
 
 use super::Role;
@@ -96,6 +97,17 @@ impl Pass<'_> {
         } else {
             let text = format!("the link to the other region is down: {message}");
             self.problems.push(text);
+        }
+    }
+
+    /// Records an event when the standby is first seen to have less memory than its source.
+    pub(super) async fn report_smaller_standby(&mut self) {
+        let status = self.region.status.as_ref();
+        let is_smaller = status.is_some_and(|status| status.is_standby_smaller);
+        let was_smaller = std::mem::replace(&mut self.memory.region.is_standby_smaller, is_smaller);
+        if is_smaller && !was_smaller && !is_derived(self.cache) {
+            let text = WORDING.explain(STANDBY_SMALLER);
+            self.ctx.warn(self.cache, reason::PROBLEM, text).await;
         }
     }
 

@@ -273,6 +273,10 @@ impl Pass<'_> {
     ) -> anyhow::Result<(&'static str, String)> {
         let was_source = before.as_ref().map(Role::of) == Some(Role::Source);
         Ok(match kind {
+            Kind::ForcePromote if before.as_ref().is_some_and(|before| before.is_suspended) => {
+                let text = "the cache is the source, and accepts writes again";
+                (reason::PROMOTED, text.into())
+            }
             Kind::Promote | Kind::ForcePromote if was_source => {
                 (reason::PROMOTED, "the cache already is the source".into())
             }

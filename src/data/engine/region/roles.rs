@@ -48,7 +48,7 @@ pub(super) fn store_entry(
     assert!(stored.is_ok(), "a system table accepts any entry");
 }
 
-fn store_pairing(state: &mut EngineState, pairing: Option<&Pairing>) {
+pub(super) fn store_pairing(state: &mut EngineState, pairing: Option<&Pairing>) {
     let row = pairing.map(Pairing::encode);
     store_entry(state, Table::Pairing, NAME, row.as_deref());
 }

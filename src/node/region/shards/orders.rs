@@ -4,7 +4,7 @@
 //! former primary of shard 0 changes nothing.
 
 use pontoon_engine::EngineState;
-use pontoon_engine::region::{self, Role, held, roles};
+use pontoon_engine::region::{self, Role, held, roles, suspension};
 use pontoon_keyspace::region::{Pairing, Stage};
 use pontoon_proto::region_order::Kind;
 use pontoon_proto::{RegionOrder, RegionReport};
@@ -41,6 +41,7 @@ async fn obey(region: &Region, order: &RegionOrder) -> Result<RegionReport, Erro
     match order.kind() {
         Kind::Report | Kind::Drain | Kind::Release | Kind::Publish | Kind::Mask => {}
         Kind::Promote => release::promote(region, primary, order).await?,
+        Kind::Resume => primary.with(|core| suspension::store(core, false)).await?,
         Kind::TakeOver => {
             let is_granted = |core: &_| roles::applied_handover(core) == Some(order.handover);
             driver::complete_handover(region, primary, is_granted).await?;

@@ -146,6 +146,8 @@ impl Overview {
                     status.lag_ms = status.lag_ms.max(other.lag_ms);
                     status.is_lag_unknown |= other.is_lag_unknown;
                     status.is_standby_unencrypted |= other.is_standby_unencrypted;
+                    status.is_standby_smaller |= other.is_standby_smaller;
+                    status.is_suspended |= other.is_suspended;
                     (!other.link_up).then(|| match other.problem.as_str() {
                         "" => format!("shard {number} is connecting"),
                         problem => format!("shard {number}: {problem}"),

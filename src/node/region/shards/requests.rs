@@ -16,7 +16,7 @@ use super::lead::{self, ORDER_TIMEOUT};
 use super::{overview, settled};
 use crate::primary::Primary;
 use crate::wire::Error;
-use crate::{Region, admin};
+use crate::{Region, admin, revocations};
 
 /// How long a status waits for a shard.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(1);
@@ -40,6 +40,7 @@ pub(crate) async fn status(region: &Region, primary: Primary<'_>) -> Result<Regi
     let listed = region.shards.listed();
     let read = primary.commit(|core| {
         let mut status = admin::status_of(core);
+        status.needs_copy &= revocations::unsent(region, core).is_empty();
         status.listed_shards = listed.into();
         status.settled_shards = settled(Ownership::of(&core.ks.system)).into();
 
@@ -107,14 +108,18 @@ pub(crate) async fn begin_promotion(
     Ok(cut_ms)
 }
 
-/// Makes the other shards forget their standby.
-pub(crate) async fn detach(region: &Region, primary: Primary<'_>) -> Result<(), Error> {
+/// Sends the other shards an order that has no arguments, and fails unless all obey it.
+pub(crate) async fn order_others(
+    region: &Region,
+    primary: Primary<'_>,
+    kind: Kind,
+) -> Result<(), Error> {
     if region.shards.listed() == 1 {
         return Ok(());
     }
 
     let order = RegionOrder {
-        kind: Kind::Detach.into(),
+        kind: kind.into(),
         ..RegionOrder::default()
     };
     let links = &mut *region.shards.leading.lock().await;

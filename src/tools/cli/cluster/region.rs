@@ -19,6 +19,7 @@ use serde_json::{Value, json};
 use pontoon_admin_client::region::{Client, Error as RequestError};
 use pontoon_common::input;
 use pontoon_common::time::stamp;
+use pontoon_control::pair::STANDBY_SMALLER;
 use pontoon_proto::RegionStatus;
 use pontoon_supervisor::region::{self, Invitation, last_role, requests};
 use pontoon_supervisor::shards;
@@ -30,6 +31,8 @@ use super::advice::{self, WORDING};
 
 /// How long `status` waits for a primary that may hang.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long the other commands wait out a change of primary.
+const ELECTION_TIMEOUT: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// How many archives of unreplicated writes `status` lists besides the newest.
 const LISTED_ARCHIVES_MAX: usize = 20;
@@ -61,6 +64,9 @@ Example:
     /// With --force, the source is not asked, and writes that have not arrived are left behind.
     /// Nothing can stop a source that is unreachable: keep clients away from it until it has seen
     /// the new one.
+    ///
+    /// A source that has started without reaching its standby refuses writes. With --force, this
+    /// command confirms that the standby was not promoted, and lets that source accept them.
     #[command(after_help = "\
 Examples:
   pontoon cluster promote --dir ./west            swap the roles
@@ -171,7 +177,7 @@ async fn check_can_invite(dir: &Path) -> anyhow::Result<()> {
     managed::refuse(dir, "create an invitation in that console")?;
     region::check_supported(dir, &Cluster::at(dir).spec()?)?;
     let shown = dir.display();
-    let status = query(dir).await;
+    let status = await_status(dir, ELECTION_TIMEOUT).await;
     let status = status.with_context(|| format!("the service in {shown} must be running"))?;
 
     match status.role.as_str() {
@@ -191,7 +197,7 @@ pub(super) async fn check_can_reshard(dir: &Path) -> anyhow::Result<()> {
     }
 
     ensure!(
-        query(dir).await?.role != "standby",
+        await_status(dir, ELECTION_TIMEOUT).await?.role != "standby",
         "the service is a standby region, and gets its shards from its source; run this there"
     );
     Ok(())
@@ -284,6 +290,9 @@ impl Promote {
         let is_changed = before.role == "standby";
 
         let text = match (is_changed, self.force) {
+            (false, true) if before.is_suspended => {
+                "the service is the source, and accepts writes again".into()
+            }
             (false, _) => "the service already is the source".into(),
             (true, false) => format!(
                 "promoted: this service accepts writes, and {} is its standby\n\
@@ -292,7 +301,7 @@ impl Promote {
             ),
             (true, true) => format!(
                 "promoted by force: this service accepts writes, and has those {}\n\
-                 the old source accepts writes too until it sees this one; keep clients away from it\n\
+                 a running old source accepts writes until it sees this one; keep clients away\n\
                  clients need this service's URI, and must trust its CA, which is not the old source's",
                 extent(&before)
             ),
@@ -340,6 +349,8 @@ impl Promote {
 
 async fn detach(target: &Target, is_confirmed: bool) -> anyhow::Result<()> {
     let dir = target.dir()?;
+    shards::refuse_shard(&dir, "--dir")?;
+    await_status(&dir, ELECTION_TIMEOUT).await?;
     let mut client = connect(&dir).await?;
     ensure!(
         is_confirmed,
@@ -348,7 +359,7 @@ async fn detach(target: &Target, is_confirmed: bool) -> anyhow::Result<()> {
 
     let before = client.detach().await.map_err(explain)?;
     let was_paired = before.role != "none" || region::link_path(&dir).exists();
-    region::remove_link(&dir)?;
+    region::end_link(&dir, before.generation)?;
     let text = if was_paired {
         "detached: the service has no standby region"
     } else {
@@ -377,6 +388,9 @@ pub(super) async fn summary(dir: &Path, is_running: bool) -> Option<(String, Val
     if result["standby_unencrypted"] == true {
         text += &format!("\n  warning: {}", plaintext::STATUS_WARNING);
     }
+    if result["standby_smaller"] == true {
+        text += &format!("\n  warning: {}", WORDING.explain(STANDBY_SMALLER));
+    }
     let progress = WORDING.explain(&standby::progress(dir));
     if !progress.is_empty() && result["role"] != "source" {
         text += &format!("\n  copy: {progress}");
@@ -397,6 +411,7 @@ pub(super) async fn summary(dir: &Path, is_running: bool) -> Option<(String, Val
 /// Describes a paired service whose primary cannot be asked.
 fn describe_last_role(dir: &Path) -> String {
     let detail = match last_role::read(dir).map(|last| last.is_writable) {
+        _ if standby::progress(dir) == region::STARTING_COPY => "the service is restarting",
         Some(true) => "the service was last the source",
         Some(false) => {
             "the service was last the standby; if its disks or their key are lost, run \
@@ -460,6 +475,7 @@ fn describe(status: &RegionStatus) -> String {
     let mut text = match status.role.as_str() {
         "source" => format!("region: source, with its standby at {peer}"),
         "standby" => format!("region: standby of {peer}"),
+        _ if status.is_suspended => return format!("region: {}", WORDING.explain(&status.problem)),
         _ => return "region: not paired".into(),
     };
 
@@ -499,5 +515,7 @@ fn document(status: &RegionStatus) -> Value {
         "source_index": status.index,
         "needs_copy": status.needs_copy,
         "standby_unencrypted": status.is_standby_unencrypted,
+        "standby_smaller": status.is_standby_smaller,
+        "suspended": status.is_suspended,
     })
 }

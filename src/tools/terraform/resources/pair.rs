@@ -120,25 +120,6 @@ pub(super) fn warn_of_empty_origin(planned: &Json) -> Option<Warning> {
     })
 }
 
-/// Warns if the new standby `id` has not got its source's encryption, and `state` leaves that open.
-pub(super) async fn warn_of_plaintext(api: &Api, id: &str, state: &Json) -> Option<Warning> {
-    let invitation = text(&state["standby_invitation"]).trim_start_matches('\u{feff}');
-    let invitation: Json = serde_json::from_str(invitation).ok()?;
-    if invitation["encrypted_disks"] != true || !state["encrypted_disks"].is_null() {
-        return None;
-    }
-
-    let overview = status::overview(api, id).await.ok()??;
-    (overview["encrypted_disks"] != true).then(|| Warning {
-        summary: "The standby stores its source's data unencrypted",
-        detail: format!(
-            "The source's disks are encrypted, but the console of {id} has no disk key. Start that \
-             console with --disk-key and set encrypted_disks = true, or confirm with \
-             encrypted_disks = false."
-        ),
-    })
-}
-
 /// Returns an attribute that a configuration must not have beside the others, and the reason.
 pub(super) fn conflict(config: &Json) -> Option<(&'static str, String)> {
     let is_set = |name: &&str| is_known(&config[name]) && is_given(&config[name]);

@@ -360,7 +360,7 @@ impl Resource for Service {
                 summary: "Resumed an earlier creation",
                 detail: format!("An earlier run has created the service {id}."),
             });
-            return Ok(pair::warn_of_plaintext(api, id, state).await.or(resumed));
+            return Ok(resumed);
         }
     }
 

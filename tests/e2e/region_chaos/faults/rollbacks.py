@@ -35,6 +35,12 @@ def write_history(pair):
     pair.wait_replicated()
 
 
+def resume(pair, site):
+    """A source that has started without its standby accepts writes only on the operator's word."""
+    pair.wait(f"{site} to suspend its writes", lambda: site.region()["suspended"])
+    pair.insist("the end of the suspension", lambda: site.promote(is_forced=True))
+
+
 def roll_back(pair, site, copy):
     """Restarts a region from a copy while the link is cut. Returns the writes that it has lost."""
     pair.link.cut()
@@ -65,6 +71,7 @@ def source(pair, rng):
     copy = save(pair, old)
     write_history(pair)
     discarded = roll_back(pair, old, copy)
+    resume(pair, old)
     at_risk = set(pair.ledger.acknowledged(old, copy.taken_at)) - set(pair.history(old))
 
     # The standby's position must exist in the new log too, or it would notice from that alone.
@@ -113,6 +120,7 @@ def across_promotion(pair, rng):
 
     takeover = Takeover(pair, old)
     discarded = roll_back(pair, old, copy)
+    resume(pair, old)
     pair.wait_writes(old)
     pair.link.heal()
     return f"{old} lost {len(discarded)} writes, and was a source again; {takeover.finish()}"

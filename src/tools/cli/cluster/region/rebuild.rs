@@ -19,7 +19,7 @@ use pontoon_supervisor::{Cluster, ClusterDir, replaced, shards};
 use pontoon_term::progress::reported;
 
 use super::copy::ServiceCopy;
-use super::standby::with_progress;
+use super::standby::{set_progress, with_progress};
 
 /// A copy that has passed its checks.
 pub(crate) struct Rebuild {
@@ -126,8 +126,9 @@ impl Rebuild {
         let root = first.dir.clone();
         let failure = self.run(first).await.err();
         let failure = failure.map(|error| format!("the copy failed; resync again: {error:#}"));
-        if let Some(text) = &failure {
-            tracing::warn!("{text}");
+        match &failure {
+            Some(text) => tracing::warn!("{text}"),
+            None => set_progress(&root, region::STARTING_COPY),
         }
 
         if let Err(error) = resync::end(&root, failure.as_deref()) {

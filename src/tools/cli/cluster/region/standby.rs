@@ -4,6 +4,7 @@
 //! Invariants: the old nodes serve until the new ones are complete on disk. Data that may hold
 //! writes of its own is archived before it is replaced.
 
+use std::fmt;
 use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
@@ -15,7 +16,9 @@ use pontoon_proto::{RegionRole, RegionStatus};
 use pontoon_reconciler::pair;
 use pontoon_region::connector::LinkFile;
 use pontoon_region::restored::ask;
-use pontoon_supervisor::region::{self, Invitation, PROGRESS_FILE, last_role, resync};
+use pontoon_supervisor::region::{
+    self, Invitation, PROGRESS_FILE, STARTING_COPY, last_role, resync,
+};
 use pontoon_supervisor::region::{UNREPLICATED_ID, UNREPLICATED_KEY, UNREPLICATED_STORE};
 use pontoon_supervisor::shards::{self, resize};
 use pontoon_supervisor::{Cluster, ClusterDir, SpecOverrides, archive_key, read_spec};
@@ -30,7 +33,8 @@ use crate::backup::destination::Destination;
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// How long the nodes may take to notice a new list of shards.
 const LIST_TIMEOUT: Duration = Duration::from_secs(5);
-/// The first and the longest delay after a failed copy.
+/// The first and the longest delay after a failed copy. That of a new shard stays the first,
+/// because the shard is empty, and the source's resharding waits for it.
 const RETRY_DELAY_MIN: Duration = Duration::from_secs(2);
 const RETRY_DELAY_MAX: Duration = Duration::from_secs(300);
 
@@ -120,6 +124,7 @@ pub(crate) fn lacks_copy(cluster: &ClusterDir) -> anyhow::Result<bool> {
 pub(crate) async fn take_copy(cluster: ClusterDir) -> anyhow::Result<()> {
     let meter = Meter::default();
     let status = RegionStatus {
+        generation: last_role::read(&cluster.dir).map_or(0, |last| last.generation),
         peer: region::interrupted_switch(&cluster.dir)?.unwrap_or_default(),
         ..RegionStatus::default()
     };
@@ -150,7 +155,7 @@ impl Stage {
     pub(crate) async fn install(self, cluster: ClusterDir) {
         match self {
             Stage::Built(copy) => match copy.install(cluster).await {
-                Ok(()) => tracing::info!("starting the nodes of the new copy"),
+                Ok(()) => tracing::info!("{STARTING_COPY}"),
                 Err(error) => {
                     tracing::warn!("cannot switch to the new copy (will retry): {error:#}");
                 }
@@ -191,7 +196,9 @@ async fn next_rebuild(dir: &Path) -> ReadyCopy {
 /// Completes when the primary has asked for a new copy, and that is ready.
 async fn next_built_copy(dir: &Path) -> ReadyCopy {
     let mut retry_delay = RETRY_DELAY_MIN;
-    set_progress(dir, "");
+    if progress(dir) != STARTING_COPY {
+        set_progress(dir, "");
+    }
 
     loop {
         tokio::time::sleep(POLL_INTERVAL).await;
@@ -205,10 +212,22 @@ async fn next_built_copy(dir: &Path) -> ReadyCopy {
                 set_progress(dir, &text);
 
                 tokio::time::sleep(retry_delay).await;
-                retry_delay = RETRY_DELAY_MAX.min(2 * retry_delay);
+                if !error.is::<FollowingShards>() {
+                    retry_delay = RETRY_DELAY_MAX.min(2 * retry_delay);
+                }
                 set_progress(dir, "");
             }
         }
+    }
+}
+
+/// The context of a failure to add or remove shards.
+#[derive(Debug)]
+struct FollowingShards;
+
+impl fmt::Display for FollowingShards {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("cannot follow the source's shards")
     }
 }
 
@@ -219,6 +238,9 @@ async fn copy_if_needed(dir: &Path) -> anyhow::Result<Option<ReadyCopy>> {
     let Ok(status) = query(dir).await else {
         return Ok(None);
     };
+    if progress(dir) == STARTING_COPY {
+        set_progress(dir, "");
+    }
     if let Err(error) = last_role::record(dir, &status) {
         tracing::debug!("cannot record the service's role: {error:#}");
     }
@@ -229,7 +251,8 @@ async fn copy_if_needed(dir: &Path) -> anyhow::Result<Option<ReadyCopy>> {
         return give_way_if_outranked(dir).await.map(|()| None);
     }
     if !status.needs_copy {
-        return follow_shards(dir, &status).await.map(|()| None);
+        let followed = follow_shards(dir, &status).await;
+        return followed.context(FollowingShards).map(|()| None);
     }
 
     pair::prepare_copy(&mut Standby { root: dir }, &status).await
@@ -257,6 +280,7 @@ impl pair::Platform for Standby<'_> {
         let copy = with_progress(self.root, &meter, copying).await?;
 
         let lock = region::try_lock(self.root)?.context("the service is being promoted")?;
+        set_progress(self.root, STARTING_COPY);
         let stage = Stage::Built(Box::new(copy));
         Ok(ReadyCopy { stage, lock })
     }
@@ -391,7 +415,7 @@ pub(super) fn progress(dir: &Path) -> String {
 }
 
 /// The file is only informational, so errors are ignored.
-fn set_progress(dir: &Path, text: &str) {
+pub(super) fn set_progress(dir: &Path, text: &str) {
     let path = dir.join(PROGRESS_FILE);
     let _ = match text {
         "" => std::fs::remove_file(path),
