@@ -113,7 +113,7 @@ pub fn verify_in(archives: &mut Archives, dir: PathBuf) {
     archives.verify_dir = dir;
 }
 
-/// The key with which the console encrypts the private keys in its database.
+/// The key with which the console encrypts the secrets in its database.
 pub fn database_key(archives: &Archives) -> DatabaseKey {
     DatabaseKey::of(&archives.key)
 }
@@ -274,12 +274,15 @@ impl Backups {
         let _permit = self.locks.logs.acquire().await;
 
         for (cluster, seen) in timelines {
-            match self.open_repository(id, &cluster, false).await {
-                Ok(repository) => repository.remove_unfinished(seen).await?,
+            let repository = match self.open_repository(id, &cluster, false).await {
                 // The timeline has no archive yet.
                 Err(Error::Conflict(_)) => continue,
-                Err(error) => return Err(error),
+                opened => opened?,
             };
+            // In the archive of another console, an unfinished file may be a backup in progress.
+            if self.try_claim(id, &repository).await? {
+                repository.remove_unfinished(seen).await?;
+            }
         }
         Ok(())
     }

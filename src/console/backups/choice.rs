@@ -215,6 +215,16 @@ impl Backups {
         service: &Service,
         choice: &RestoreChoice,
     ) -> Result<Resolved, Error> {
+        let resolved = self.resolve_as_now(service, choice).await?;
+        self.resolve_for_former_shards(&service.id, resolved).await
+    }
+
+    /// Like [`Backups::resolve`], as if the service had always had its current shards.
+    async fn resolve_as_now(
+        &self,
+        service: &Service,
+        choice: &RestoreChoice,
+    ) -> Result<Resolved, Error> {
         let moment = &choice.target.moment;
         if choice.full_backup && *moment != PointInTime::Newest {
             return Err(Error::Invalid(

@@ -8,7 +8,7 @@ use async_trait::async_trait;
 use pontoon_backup::job::{Job, Owner, connect_sources};
 use pontoon_backup::manifest::{Kind, Manifest};
 use pontoon_backup::schedule::{Base, ranked_sources};
-use pontoon_backup::{Client, events, writer};
+use pontoon_backup::{Client, events};
 use pontoon_console_db::ARCHIVED;
 use pontoon_console_provisioning::backup::Backup;
 use pontoon_console_provisioning::provider::Deployment;
@@ -54,7 +54,7 @@ impl Backups {
         let has_primary = self.services.primary(id).is_ok();
 
         let repository = self.open_repository(id, cluster, true).await?;
-        writer::claim(&repository, &self.cluster_dir(id)?).await?;
+        self.claim(id, &repository).await?;
         self.record_archives(id, &repository).await?;
         let timelines = self.store.timelines(id)?;
         let timeline = timelines.iter().find(|(name, _)| name == cluster);

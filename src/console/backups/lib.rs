@@ -13,6 +13,8 @@ mod database;
 pub mod deletion;
 mod interruptions;
 mod job;
+mod master_key;
+mod ownership;
 pub mod pending_forks;
 pub mod quorum_loss;
 mod replaced;
@@ -32,4 +34,7 @@ pub use backups::{
     verify_in,
 };
 pub use choice::{Resolved, RestoreOption};
+pub use master_key::{
+    accept_master_key, ensure_database_has_no_key, ensure_store_has_no_key, is_key_in_use,
+};
 pub use window::{FullBackup, RecoveryWindow, Verification};

@@ -9,7 +9,7 @@ use pontoon_backup as backup;
 use pontoon_backup::history::{Fate, History, Timeline};
 use pontoon_backup::inventory::Inventory;
 use pontoon_backup::retention::{self, Period};
-use pontoon_backup::{Repository, events, findings, writer};
+use pontoon_backup::{Repository, events, findings};
 use pontoon_common::time::stamp;
 use pontoon_console_provisioning::catalog::Plan;
 use pontoon_console_provisioning::limits::HISTORY_DAYS_MAX;
@@ -178,9 +178,8 @@ impl Backups {
     ) -> Result<Option<OwnArchive>, Error> {
         self.manifest_cache.forget(cluster);
         let repository = self.open_repository(id, cluster, false).await?;
-        match writer::claim(&repository, &self.cluster_dir(id)?).await {
-            Err(backup::Error::Content(_)) => return Ok(None),
-            claimed => claimed?,
+        if !self.try_claim(id, &repository).await? {
+            return Ok(None);
         }
 
         let mut inventory = Inventory::read(&repository, seen).await?;

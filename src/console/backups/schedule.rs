@@ -9,7 +9,6 @@ use std::time::{Duration, Instant};
 
 use tokio::sync::OwnedMutexGuard;
 
-use pontoon_backup::Repository;
 use pontoon_backup::events::{self, LastFailure};
 use pontoon_backup::schedule::{
     LastBackups, Situation, due_job, is_base_due, retry_delay, verify_retry_delay,
@@ -386,20 +385,25 @@ async fn remove_expired_archives(backups: &Backups) -> Result<(), Error> {
             continue;
         }
 
+        let mut is_deleted = true;
         for (cluster, _) in backups.store.timelines(&id)? {
             // A failing store is skipped for the rest of this pass. The timeline stays in the
             // database, so the next pass tries again.
             let mut working_stores = Vec::new();
             for url in stores {
-                match Repository::remove(url, &cluster).await {
-                    Ok(()) => working_stores.push(url),
-                    Err(error) => result = Err(error.into()),
+                match backups.remove_own_archive(url, &cluster).await {
+                    Ok(is_removed) => {
+                        is_deleted &= is_removed;
+                        working_stores.push(url);
+                    }
+                    Err(error) => result = Err(error),
                 }
             }
             stores = working_stores;
 
             if result.is_ok() {
                 backups.store.forget_timeline(&id, &cluster)?;
+                backups.forget_ownership(&cluster)?;
                 backups.manifest_cache.forget(&cluster);
             }
         }
@@ -407,8 +411,10 @@ async fn remove_expired_archives(backups: &Backups) -> Result<(), Error> {
         if result.is_ok() {
             backups.store.unset(&format!("{REMOVED_SHARD}/{id}"))?;
             backups.store.forget_grave(&id)?;
-            let text = format!("deleted the expired backups of {id}");
-            backups.events.note(None, "backup", &text);
+            if is_deleted {
+                let text = format!("deleted the expired backups of {id}");
+                backups.events.note(None, "backup", &text);
+            }
         }
     }
     result

@@ -228,6 +228,58 @@ impl Backups {
         }))
     }
 
+    /// Handles a log index from a time when a service without shards still had some, which would
+    /// restore only a part of the keys. A full backup becomes its time, and another index is
+    /// refused.
+    pub(crate) async fn resolve_for_former_shards(
+        &self,
+        id: &str,
+        mut resolved: Resolved,
+    ) -> Result<Resolved, Error> {
+        let PointInTime::Index(index) = resolved.choice.target.moment else {
+            return Ok(resolved);
+        };
+        if self.store.resharded_ms(id)?.is_none() || self.services.remotes.of(id).is_some() {
+            return Ok(resolved);
+        }
+
+        let (timeline, _) = self.timeline(id, &resolved.choice).await?.timeline;
+        let first = self.open_repository(id, &timeline, false).await?;
+        let files = self.backups_in(id, Some(&timeline)).await?;
+
+        // An index has no recorded time, unless a file ends there. It lies between these two.
+        let times = |is_near: fn(&u64, &u64) -> bool| {
+            let near = files.iter().filter(|file| is_near(&file.last, &index));
+            near.map(|file| file.time_ms).collect::<Vec<_>>()
+        };
+        let earlier = times(u64::le).into_iter().max();
+        let later = times(u64::ge).into_iter().min();
+        let Some((earlier, later)) = earlier.zip(later) else {
+            return Ok(resolved);
+        };
+        let archives = shards::listed_at(&first, later).await?;
+        if archives.len() == 1 || shards::listed_at(&first, earlier).await?.len() == 1 {
+            return Ok(resolved);
+        }
+
+        if !files.iter().any(|f| f.kind == "base" && f.last == index) {
+            return Err(Error::Invalid(format!(
+                "the service had shards at log index {index}, and each shard has its own log; \
+                 choose a time instead"
+            )));
+        }
+
+        // The oldest full backup of another shard may be a little later than this one.
+        let mut ms = later;
+        for name in &archives[1..] {
+            let coverage = self.remains(id, name, 0).await?.coverage();
+            ms = ms.max(coverage.map_or(0, |range| range.from_ms));
+        }
+        resolved.choice.target.moment = time(ms);
+        resolved.description += &format!(", with all shards as of {}", stamp(ms));
+        Ok(resolved)
+    }
+
     /// The choice that gives the shard `id` the same time as `choice` gives to the shard `first`.
     fn same_time(
         &self,

@@ -11,6 +11,7 @@ use pontoon_backup::manifest::{Kind, coverage_of};
 use pontoon_console_provisioning::backup::Backup;
 use pontoon_console_provisioning::limits::VERIFICATIONS_MAX;
 use pontoon_console_provisioning::now_ms;
+use pontoon_console_service_state::jobs::{JobKind, JobState};
 use pontoon_control::model::{DesiredState, Overview};
 
 use crate::backups::{Backups, UNVERIFIED, end_of};
@@ -99,6 +100,17 @@ impl Backups {
         Ok(outcomes.filter_map(|outcome| outcome.result.ok()).max())
     }
 
+    /// Whether every shard of a service has had its newest full backup verified since `ms`.
+    pub fn is_verified_since(&self, id: &str, ms: i64) -> anyhow::Result<bool> {
+        for id in self.store.shard_ids(id)? {
+            let is_due = self.store.setting(&format!("{UNVERIFIED}/{id}"))?.is_some();
+            if is_due || self.verified_ms(&id)? < Some(ms) {
+                return Ok(false);
+            }
+        }
+        Ok(true)
+    }
+
     /// Records when a full backup was verified, or why it could not be.
     pub fn record_verification(
         &self,
@@ -115,6 +127,12 @@ impl Backups {
         // Do not recreate a setting of a deleted service, because nothing would remove it.
         if outcomes.contains(&outcome) || self.store.service(id)?.is_none() {
             return Ok(());
+        }
+
+        if let Err(error) = &outcome.result {
+            let text = format!("the backup was taken, but its verification failed: {error}");
+            let jobs = &self.services.jobs;
+            jobs.end_if_running(id, &JobKind::Verification, JobState::Failed, &text);
         }
 
         outcomes.retain(|other| other.base != base);

@@ -13,6 +13,7 @@
 
 mod attempts;
 mod external;
+mod recheck;
 
 use std::collections::HashMap;
 use std::net::{IpAddr, Ipv6Addr};

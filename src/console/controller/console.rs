@@ -88,7 +88,7 @@ impl Console {
     ) -> anyhow::Result<Arc<Console>> {
         let console = Console::connect(config, integrations)?;
 
-        console.admin.logins.encrypt_stored_keys()?;
+        console.encrypt_secrets()?;
         console.events.webhooks.start()?;
         console.adopt()?;
         console
@@ -113,6 +113,7 @@ impl Console {
     fn connect(config: ConsoleConfig<'_>, integrations: &Integrations) -> anyhow::Result<Console> {
         let dir = config.dir;
         let store = Arc::new(Store::open(&dir.join("console.db"))?);
+        store.set_key(database_key(&config.archives));
         auth::prepare(&store, dir)?;
         let (catalog, regions) = catalog::read(config.catalog, config.engines)?;
         integrations.check_kubernetes(&regions, dir)?;
@@ -177,6 +178,20 @@ impl Console {
             setting_check: OnceLock::new(),
             password_reads: PasswordReads::default(),
         })
+    }
+
+    /// Encrypts what earlier releases have stored in the clear.
+    fn encrypt_secrets(&self) -> anyhow::Result<()> {
+        let unreadable = self.store.encrypt_secrets(&[])?;
+        if unreadable > 0 {
+            let text = format!(
+                "the master key does not decrypt {unreadable} of the database's secrets, so the \
+                 alert destinations, imports and invitations that need them are ignored; set \
+                 those up again"
+            );
+            self.events.note(None, "problem", &text);
+        }
+        self.admin.logins.encrypt_stored_keys()
     }
 
     fn start_control_loops(&self) -> anyhow::Result<()> {
@@ -336,11 +351,18 @@ impl Console {
     ///
     /// # Errors
     /// Fails if it is already enabled.
-    pub fn enable_sso(&self, sso: SingleSignOn) -> anyhow::Result<()> {
+    pub fn enable_sso(self: &Arc<Self>, sso: SingleSignOn) -> anyhow::Result<()> {
         ensure!(
             self.sso.set(sso).is_ok(),
             "single sign-on is already enabled"
         );
+
+        let console = self.clone();
+        tokio::spawn(async move {
+            if let Some(sso) = console.sso() {
+                console.auth.recheck_forever(sso).await;
+            }
+        });
         Ok(())
     }
 }

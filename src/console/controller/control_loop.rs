@@ -14,9 +14,11 @@ use pontoon_console_monitoring::Monitoring;
 use pontoon_console_monitoring::availability::{self, Scope};
 use pontoon_console_provisioning::now_ms;
 use pontoon_console_service_admin::ServiceAdmin;
+use pontoon_console_service_state::jobs::JobKind;
 use pontoon_console_service_state::status_cache::CachedStatus;
 use pontoon_console_service_state::{EventLog, Services};
 use pontoon_control::model::{DesiredState, Service};
+use pontoon_control::shards::service_of;
 
 /// The subsystems that a service's control loop calls.
 pub struct LoopContext {
@@ -43,6 +45,9 @@ impl LoopContext {
         let from = &service.release;
         let text = format!("upgrading from release {from} to {to} in the maintenance window");
         self.events.note(Some(&service.id), "upgrade", &text);
+        let title = format!("Upgrade to release {to}");
+        let jobs = &self.services.jobs;
+        jobs.start(&service.id, JobKind::Upgrade, &title);
         service.release = to;
         Ok(())
     }
@@ -64,7 +69,14 @@ impl LoopContext {
     /// Makes a service's status visible to pages and the API.
     pub fn publish(&self, mut status: CachedStatus) {
         self.admin.workloads.show_pending(&mut status.overview);
+        let id = status.overview.service.id.clone();
         self.services.status_cache.publish(status);
+
+        if service_of(&id) == id
+            && let Err(error) = self.follow_jobs(&id)
+        {
+            tracing::debug!(service = id, %error, "cannot update the state of the jobs");
+        }
     }
 
     /// Removes a deleted service from the status cache, and deletes its metric history.

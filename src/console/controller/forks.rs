@@ -27,6 +27,7 @@ use pontoon_console_provisioning::restore_target::{PointInTime, RestoreChoice, R
 use pontoon_console_provisioning::service::new_service;
 use pontoon_console_provisioning::{Error, limits, now_ms};
 use pontoon_console_service_admin::rules::RulesCopier;
+use pontoon_console_service_state::jobs::{JobKind, JobState};
 use pontoon_console_service_state::{EventLog, Services};
 use pontoon_control::model::{Create, DesiredState, PendingFork, Service};
 use pontoon_supervisor::{DiskKey, read_spec};
@@ -241,7 +242,7 @@ impl Forks {
 
             if self.store.service(&id)?.is_some() {
                 // The fork finished, but the console stopped before removing its request.
-                self.end_undelete(&job);
+                self.end_job(&job, &id);
                 self.store.unset(&fork_setting(&id))?;
                 continue;
             }
@@ -307,13 +308,22 @@ impl Forks {
     ) {
         let forks = self.clone();
         let listing = PendingListing::new(self, &id, &job.source, &job.new.name);
+        let kind = JobKind::Fork(id.clone());
+        let title = format!("Creation of the fork {}", job.new.name);
+        self.services.jobs.start(&job.source, kind.clone(), &title);
+
         tokio::spawn(async move {
-            let result = forks.create_fork(&id, &job).await;
-            if let Ok(result) = &result {
+            let mut result = forks.create_fork(&id, &job).await;
+            if let Ok(result) = &mut result {
                 forks.finish_fork(&job, &id, &format!(" at log index {}", result.index));
+                // An undeleted service has got its schedule back meanwhile.
+                if let Ok(service) = forks.services.service(&id) {
+                    result.service = service;
+                }
             }
             drop(listing);
 
+            let jobs = &forks.services.jobs;
             if let Err(Err(error)) = sender.send(result) {
                 let what = match job.deleted {
                     Some(_) => "restore the deleted service",
@@ -321,6 +331,11 @@ impl Forks {
                 };
                 let text = format!("cannot {what} {}: {error}", job.new.name);
                 forks.note_fork_event(&job, &job.source, "problem", &text);
+                let cause = error.to_string();
+                jobs.end(&job.source, kind, JobState::Failed, &cause);
+            } else {
+                // The caller has received any failure, and reports it.
+                jobs.remove(&job.source, |job| job.kind == kind && job.is_running());
             }
             forks.store.forget_task(&fork_setting(&id));
         });
@@ -556,17 +571,39 @@ impl Forks {
         });
     }
 
-    /// Takes a service that has been restored off the list of deleted services.
-    fn end_undelete(&self, job: &ForkJob) {
-        if job.deleted.is_some()
-            && let Err(error) = self.store.remove_tombstone(&job.source)
-        {
+    /// Records that the fork `new` exists.
+    fn end_job(&self, job: &ForkJob, new: &str) {
+        let Some(tombstone) = &job.deleted else {
+            let mut remarks = vec!["it is in the list of services".to_string()];
+            remarks.extend(job.warning.clone());
+            remarks.extend(self.backups.restore_warnings(new));
+            let state = match remarks.len() {
+                1 => JobState::Finished,
+                _ => JobState::FinishedWithWarnings,
+            };
+
+            let kind = JobKind::Fork(new.into());
+            let jobs = &self.services.jobs;
+            return jobs.end_if_running(&job.source, &kind, state, &remarks.join("; "));
+        };
+
+        if let Err(error) = self.end_undelete(&job.source, tombstone, new) {
             tracing::error!(service = job.source, %error, "cannot mark the service as restored");
         }
     }
 
+    /// Gives the service `new` the schedule of the deleted service `old`, and takes that off the
+    /// list of deleted services.
+    fn end_undelete(&self, old: &str, tombstone: &Tombstone, new: &str) -> anyhow::Result<()> {
+        self.store.set_backup_hour(new, tombstone.backup_hour)?;
+        if let Some(window) = tombstone.window {
+            self.store.set_window(new, window)?;
+        }
+        self.store.remove_tombstone(old)
+    }
+
     fn finish_fork(&self, job: &ForkJob, new: &str, position: &str) {
-        self.end_undelete(job);
+        self.end_job(job, new);
         let source = self.services.service(&job.source);
         let from = source.map_or_else(|_| job.source.clone(), |s| s.name);
         let name = &job.new.name;

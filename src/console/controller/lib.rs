@@ -5,6 +5,7 @@
 //! - `launcher` starts a service's control loop, and `reconciler` is the loop of a service outside
 //!   Kubernetes. `control_loop` has what it shares with the loop of a service in Kubernetes.
 //! - `resharding` adds and removes shards.
+//! - `job_outcomes` notices when a plan change, an upgrade or a similar job is over.
 //! - `standby` pairs a service with another region.
 //! - `forks` creates services from backups, and `deleted` lists the services that can be undeleted.
 //! - `auth` and `sso` authenticate callers, and `operations` authorizes them.
@@ -22,6 +23,7 @@ pub mod deleted;
 pub mod dns;
 pub mod forks;
 pub mod integrations;
+mod job_outcomes;
 pub mod kubernetes;
 mod launcher;
 pub mod operations;

@@ -15,6 +15,7 @@ mod data;
 mod encryption;
 mod idempotency;
 mod imports;
+mod jobs;
 mod logins;
 mod monitoring;
 pub(crate) mod password_reads;
@@ -37,7 +38,6 @@ use serde::Serialize;
 use tokio::sync::SemaphorePermit;
 use utoipa::ToSchema;
 
-use pontoon_backup::schedule::Base;
 use pontoon_common::suggest::nearest;
 use pontoon_console_db::accounts::tokens::Credential;
 use pontoon_console_db::{DetailedEvent, EventFilter, NewEvent};
@@ -548,22 +548,6 @@ impl Operations {
             .await
             .map_err(late)?;
         known.map_err(anyhow::Error::from)?
-    }
-
-    /// Archives a service's log now. Also takes a full backup if `full` is set or there is none
-    /// yet.
-    ///
-    /// # Errors
-    /// Fails if no node responds, or the backup fails.
-    pub async fn back_up(&self, id: &str, full: bool) -> Result<Vec<Backup>, Error> {
-        self.authorize_change(id)?;
-        let (what, base) = if full {
-            ("full backup", Base::Now)
-        } else {
-            ("log archiving", Base::No)
-        };
-        self.note(Some(id), "backup", &format!("{what} requested"));
-        self.console.backups.back_up_service(id, base).await
     }
 
     /// The primary's slow log, newest entry first.

@@ -1,7 +1,7 @@
 //! The console's side of single sign-on. `config` reads the operator's file, and `refusal`
 //! describes errors. The OpenID Connect protocol itself is in `pontoon-console-sso`.
 //!
-//! Invariant: the provider is contacted only during a sign-in, so the console works while it is
+//! Invariant: no request but a sign-in waits for the provider, so the console works while it is
 //! down.
 
 pub mod config;
@@ -45,6 +45,14 @@ pub trait SignInFlow: Send + Sync {
 
     /// Verifies the provider's response to a sign-in that `browser` started.
     async fn finish(&self, browser: &str, callback: Callback) -> Result<VerifiedUser, Refusal>;
+
+    /// Asks the provider about the user `subject` again. If the provider replaces `refresh_token`,
+    /// that is updated even if a later step fails.
+    async fn refresh(
+        &self,
+        subject: &str,
+        refresh_token: &mut String,
+    ) -> Result<VerifiedUser, Refusal>;
 }
 
 /// The query with which the provider sends a browser back.
@@ -64,6 +72,10 @@ pub struct VerifiedUser {
     pub grants: Vec<(String, Role)>,
     /// Describes the groups that the provider sent, for a refusal.
     pub received: String,
+    /// How long the user's API tokens work without another confirmation, in Unix milliseconds.
+    pub confirmed_until_ms: i64,
+    /// The refresh token of a sign-in, if the provider has issued one.
+    pub refresh_token: Option<String>,
 }
 
 /// The configuration of the identity provider, without the client secret.
@@ -116,6 +128,10 @@ impl SingleSignOn {
 
             event_throttle: EventThrottle::default(),
         })
+    }
+
+    pub(crate) fn issuer(&self) -> &str {
+        &self.config.issuer
     }
 
     /// The provider's name on the sign-in page.

@@ -27,7 +27,7 @@ use pontoon_supervisor::region::requests;
 use pontoon_supervisor::region::{self, Invitation};
 
 use crate::advice::WORDING;
-pub use status::{NO_PRIMARY, RESTORED, StandbyStatus};
+pub use status::{NO_PRIMARY, RESTORED, SUSPENDED, StandbyStatus};
 
 /// How long the primary may take to report its status. The reconciler waits for it.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(3);
@@ -223,7 +223,8 @@ impl Pairing<'_> {
     fn detach_locked(&self, id: &str) -> Result<(), Error> {
         self.services.pairs.set_detaching(id, true)?;
         if self.services.remotes.of(id).is_none() && self.has_link(id) {
-            region::remove_link(&self.dir(id)?)?;
+            let pair = self.services.pairs.get(id)?;
+            region::end_link(&self.dir(id)?, pair.map_or(0, |pair| pair.generation))?;
         }
         self.end(id)?;
         self.services.status_cache.wake(id);

@@ -1,4 +1,4 @@
-//! Organizations, accounts and their memberships. Secrets are stored as hashes.
+//! Organizations, accounts and their memberships. Passwords and tokens are stored as hashes.
 //!
 //! Invariants:
 //! - An account's name is unique in the console, and never changes.

@@ -61,11 +61,12 @@ pub struct DeliveryRecord {
 }
 
 impl Store {
-    /// Returns the destinations of all organizations, oldest first.
+    /// Returns the destinations of all organizations, oldest first, except those that the master
+    /// key does not decrypt.
     pub fn destinations(&self) -> anyhow::Result<Vec<DestinationRow>> {
         let sql = "SELECT d.*, COALESCE(s.value, 'info') AS min_severity FROM destinations d
              LEFT JOIN settings s ON s.name = ? || '/' || d.id ORDER BY created_ms, id";
-        select(&self.reader.lock(), sql, [MIN_SEVERITY], |row| {
+        let stored = select(&self.reader.lock(), sql, [MIN_SEVERITY], |row| {
             Ok(DestinationRow {
                 id: row.get("id")?,
                 org: row.get("org")?,
@@ -77,10 +78,24 @@ impl Store {
                 created_ms: row.get("created_ms")?,
                 min_severity: row.get("min_severity")?,
             })
-        })
+        })?;
+
+        let mut readable = Vec::new();
+        for row in stored {
+            let secret = row.secret.as_deref().map(|secret| self.decrypt(secret));
+            let secret = secret.transpose()?;
+            if let Some(url) = self.decrypt(&row.url)?
+                && secret != Some(None)
+            {
+                let secret = secret.flatten();
+                readable.push(DestinationRow { url, secret, ..row });
+            }
+        }
+        Ok(readable)
     }
 
     pub fn add_destination(&self, row: &DestinationRow) -> anyhow::Result<()> {
+        let secret = row.secret.as_deref().map(|secret| self.encrypt(secret));
         let mut db = self.writer.lock();
         let tx = db.transaction()?;
         tx.execute(
@@ -94,8 +109,8 @@ impl Store {
                 row.org,
                 row.name,
                 row.format,
-                row.url,
-                row.secret,
+                self.encrypt(&row.url)?,
+                secret.transpose()?,
                 row.by,
                 row.created_ms
             ],

@@ -8,7 +8,7 @@ use anyhow::ensure;
 use crate::Store;
 
 /// The setting that marks the files as clean. It is absent while they may contain a deleted secret.
-const ERASED: &str = "remains-erased";
+pub(crate) const ERASED: &str = "remains-erased";
 
 impl Store {
     /// Replaces the value of a setting that holds a secret in the clear. Its remains stay in the

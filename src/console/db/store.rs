@@ -2,7 +2,8 @@
 
 use std::fs::Permissions;
 use std::os::unix::fs::PermissionsExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
+use std::sync::OnceLock;
 
 use anyhow::{Context, ensure};
 use parking_lot::Mutex;
@@ -10,6 +11,7 @@ use rusqlite::{Connection, OpenFlags, OptionalExtension, Params, Row, params};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
+use pontoon_backup::key::DatabaseKey;
 use pontoon_console_provisioning::names::MAIN;
 use pontoon_console_provisioning::provider::DiscoveredService;
 use pontoon_console_provisioning::service::KUBERNETES_PORT;
@@ -17,6 +19,7 @@ use pontoon_console_provisioning::{Error, limits};
 use pontoon_control::model::{Create, Day, DesiredState, Service, Window};
 use pontoon_control::shards;
 
+use crate::secrets::is_secret_setting;
 use crate::shards::ALL_SHARDS;
 
 /// The event kind for an archived log. Only the newest is kept per service, because hundreds a day
@@ -134,6 +137,12 @@ const MIGRATIONS: &[&str] = &["
     CREATE TABLE addresses (member TEXT NOT NULL, address TEXT NOT NULL, at_ms INTEGER NOT NULL, PRIMARY KEY (member, address)) STRICT;
 ",
     include_str!("schema8.sql"),
+    // The identity provider's confirmation of an account. From this version on, secrets are
+    // stored encrypted, which earlier releases could not read.
+    "
+    ALTER TABLE accounts ADD COLUMN confirmed_until_ms INTEGER NOT NULL DEFAULT 0;
+    ALTER TABLE accounts ADD COLUMN refresh_token TEXT;
+",
 ];
 
 /// Indexes that are created outside the migrations. Earlier releases work with or without them, so
@@ -150,6 +159,10 @@ pub struct Store {
     /// A read-only connection, so that web pages can be served while `writer` is syncing or copying
     /// the file. It sees every completed write.
     pub(crate) reader: Mutex<Connection>,
+    /// Encrypts the secrets that cannot be stored as hashes.
+    pub(crate) key: OnceLock<DatabaseKey>,
+    /// The directory of the file, which is the console's directory.
+    pub dir: PathBuf,
 }
 
 impl Store {
@@ -159,7 +172,7 @@ impl Store {
     /// Fails if the file cannot be opened or migrated, or its schema is newer than this binary.
     pub fn open(path: &Path) -> anyhow::Result<Store> {
         let mut db = Connection::open(path).with_context(|| path.display().to_string())?;
-        // Make the file owner-only: during an import, it holds the source server's password.
+        // Make the file owner-only: it holds the hashes of passwords.
         std::fs::set_permissions(path, Permissions::from_mode(0o600))
             .with_context(|| path.display().to_string())?;
         db.pragma_update(None, "journal_mode", "WAL")?;
@@ -187,6 +200,8 @@ impl Store {
         Ok(Store {
             writer: Mutex::new(db),
             reader: Mutex::new(reader),
+            key: OnceLock::new(),
+            dir: path.with_file_name(""),
         })
     }
 
@@ -196,6 +211,14 @@ impl Store {
     /// Fails if the file is not a database, or its schema is newer than this binary.
     pub fn check(path: &Path) -> anyhow::Result<()> {
         Store::inspect(path, |_| Ok(Some(()))).map(drop)
+    }
+
+    /// Reads a setting that is no secret, without changing the file.
+    pub fn inspect_setting(path: &Path, name: &str) -> anyhow::Result<Option<String>> {
+        let sql = "SELECT value FROM settings WHERE name = ?";
+        Store::inspect(path, |db| {
+            db.query_row(sql, [name], |row| row.get(0)).optional()
+        })
     }
 
     /// Runs `query` without changing the file. Returns `None` if there are no tables yet.
@@ -371,8 +394,9 @@ impl Store {
         self.update(assignments, [id, release])
     }
 
-    /// Sets the hour (UTC) of a service's daily full backup.
-    pub fn set_backup_hour(&self, id: &str, hour: u8) -> anyhow::Result<()> {
+    /// Sets the hour (UTC) of a service's daily full backup, or removes it.
+    pub fn set_backup_hour(&self, id: &str, hour: Option<u8>) -> anyhow::Result<()> {
+        let hour = hour.map_or(-1, i64::from);
         self.update("backup_hour = ?2", params![id, hour])
     }
 
@@ -464,11 +488,16 @@ impl Store {
         select(&self.writer.lock(), sql, [now_ms], |row| row.get(0))
     }
 
-    /// Reads a value from the console's key-value table.
+    /// Reads a value from the console's key-value table. A secret that the master key does not
+    /// decrypt counts as absent.
     pub fn setting(&self, name: &str) -> anyhow::Result<Option<String>> {
         let db = self.reader.lock();
         let mut query = db.prepare("SELECT value FROM settings WHERE name = ?")?;
-        Ok(query.query_row([name], |row| row.get(0)).optional()?)
+        let value: Option<String> = query.query_row([name], |row| row.get(0)).optional()?;
+        match value {
+            Some(value) if is_secret_setting(name) => self.decrypt(&value),
+            value => Ok(value),
+        }
     }
 
     /// Returns the settings named `PREFIX/KEY`, as pairs of `KEY` and value.
@@ -488,6 +517,9 @@ impl Store {
 
     /// Stores a setting.
     pub fn set(&self, name: &str, value: &str) -> anyhow::Result<()> {
+        if is_secret_setting(name) {
+            return self.execute(SET, [name, &self.encrypt(value)?]);
+        }
         self.execute(SET, [name, value])
     }
 

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use pontoon_console_provisioning::now_ms;
 use pontoon_console_provisioning::service::new_service;
-use pontoon_control::model::{Create, DesiredState, Service};
+use pontoon_control::model::{Create, DesiredState, Service, Window};
 
 use crate::kubernetes;
 use crate::shards::shards_in;
@@ -18,6 +18,8 @@ use crate::store::{SET, Store};
 const TOMBSTONE: &str = "deleted";
 /// The per-service setting that says whether its disks should be encrypted.
 pub const ENCRYPTED_DISKS: &str = "encrypted-disks";
+/// The per-service setting that lists its long jobs. A deleted service has it after an undelete.
+pub const JOBS: &str = "jobs";
 
 /// The details needed to restore a deleted service.
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -35,6 +37,11 @@ pub struct Tombstone {
     /// Whether its disks were encrypted.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub encrypted_disks: bool,
+    /// Its maintenance window. Earlier releases did not record it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub window: Option<Window>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub backup_hour: Option<u8>,
 }
 
 impl Tombstone {
@@ -77,6 +84,8 @@ impl Tombstone {
             until_ms,
             archived_ms,
             encrypted_disks,
+            window: Some(service.window),
+            backup_hour: service.backup_hour,
         }))
     }
 
@@ -135,6 +144,7 @@ impl Store {
     }
 
     pub fn remove_tombstone(&self, id: &str) -> anyhow::Result<()> {
+        self.unset(&format!("{JOBS}/{id}"))?;
         self.unset(&format!("{TOMBSTONE}/{id}"))
     }
 

@@ -19,6 +19,7 @@ use pontoon_console_provisioning::catalog::Catalog;
 use pontoon_console_provisioning::provider::RestorePoint;
 use pontoon_console_provisioning::restore_target::{PointInTime, RestoreChoice};
 use pontoon_console_provisioning::{Error, now_ms};
+use pontoon_console_service_state::jobs::{JobKind, JobState};
 use pontoon_control::model::{RecoveryOption, Service};
 use pontoon_kube::shards::needed_count;
 use pontoon_kube::status::condition;
@@ -151,24 +152,35 @@ pub(crate) async fn advance(
         "metadata": { "annotations": { REQUESTED: after } },
         "spec": { "restoreInPlace": request },
     });
+    let mut refusal = None;
     let (patched, step) = match cluster.api.patch_cache(id, &patch).await {
         // An older version of the `Cache` CRD rejects fields that it does not know.
         Err(ApiError::Refused {
             code: 400 | 422,
             message,
         }) if step == Step::Request => {
-            let text = format!("the restore was not carried out: {message}");
-            context.events.note_failed_restore(id, &text);
+            refusal = Some(message);
             (None, Step::Finish)
         }
         patched => (Some(patched?), step),
     };
 
     if let Step::Abandon(why) = step {
-        let text = format!("the restore was not carried out: {why}");
-        context.events.note_failed_restore(id, &text);
+        refusal = Some(why.into());
     }
+    let refusal = refusal.map(|why| format!("the restore was not carried out: {why}"));
+    if let Some(text) = &refusal {
+        context.events.note_failed_restore(id, text);
+    }
+
     if matches!(step, Step::Finish | Step::Abandon(_)) {
+        let report = cache.status.restore.as_ref();
+        let (state, text) = match refusal.or_else(|| report?.error.clone()) {
+            Some(error) => (JobState::Failed, error),
+            None => (JobState::Finished, "the data was replaced".into()),
+        };
+        let jobs = &context.services.jobs;
+        jobs.end_if_running(id, &JobKind::Restore, state, &text);
         context.store.end_restore(id, &service.restore)?;
     }
     Ok(patched)

@@ -39,6 +39,9 @@ pub(crate) async fn prepare(
         let name = invitation_secret(id);
         cluster.api.put_secret(&name, INVITATION_KEY, &text).await?;
         new["spec"]["region"] = json!({ "invitationSecret": name });
+        if context.services.encryptions.requested(id)? == Some(false) {
+            new["spec"]["region"]["allowUnencrypted"] = json!(true);
+        }
     }
     Ok(())
 }

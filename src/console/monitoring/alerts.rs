@@ -47,12 +47,13 @@ pub const SERVICE: u64 = 0;
 /// reported independently of an overdue log.
 pub const FULL_BACKUP: u64 = u64::MAX;
 /// The pseudo node IDs of a standby region that lags, that has stopped following, whose password
-/// has been revoked, and that lacks its source's encryption. Each is reported independently of the
-/// others.
+/// has been revoked, and that lacks its source's encryption or memory. Each is reported
+/// independently of the others.
 pub const REGION_LAG: u64 = FULL_BACKUP - 1;
 pub const REGION_STOPPED: u64 = FULL_BACKUP - 2;
 pub const REGION_PASSWORD: u64 = FULL_BACKUP - 3;
 pub const REGION_UNENCRYPTED: u64 = FULL_BACKUP - 4;
+pub const REGION_SMALLER: u64 = FULL_BACKUP - 5;
 /// The tolerated replication lag, in log entries.
 pub const LAG_MAX: u64 = 10_000;
 
@@ -201,7 +202,7 @@ struct Condition {
 
 fn report(event: &str, node: u64, text: &str) -> Report {
     let mut details = Details::of(event);
-    if node == SERVICE || (REGION_UNENCRYPTED..=FULL_BACKUP).contains(&node) {
+    if node == SERVICE || (REGION_SMALLER..=FULL_BACKUP).contains(&node) {
         return Report::new(text, details);
     }
 

@@ -15,10 +15,11 @@ use url::Url;
 use pontoon_console_db::{NewEvent, Store, automatic};
 use pontoon_console_provisioning::names::MAIN;
 use pontoon_console_provisioning::now_ms;
-use pontoon_control::events::{Details, PROBLEM, Severity};
+use pontoon_control::events::{Details, PROBLEM, RESOLVED, Severity};
 use pontoon_control::model::Health;
 
 use crate::changes::Changes;
+use crate::jobs::Jobs;
 use crate::services::Services;
 use crate::status_cache::StatusCache;
 use crate::webhooks::{EventContext, Hooks, Webhooks};
@@ -60,6 +61,7 @@ pub struct EventLog {
     store: Arc<Store>,
     status_cache: Arc<StatusCache>,
     changes: Changes,
+    jobs: Arc<Jobs>,
     pub webhooks: Webhooks,
     /// Whether access or ownership has changed since the database was last backed up.
     pub access_changed: AtomicBool,
@@ -75,6 +77,7 @@ impl EventLog {
             store: services.store.clone(),
             status_cache: services.status_cache.clone(),
             changes: services.changes.clone(),
+            jobs: services.jobs.clone(),
             webhooks: Webhooks::new(services.store.clone(), hooks),
             access_changed: AtomicBool::new(false),
             public_url: OnceLock::new(),
@@ -139,6 +142,12 @@ impl EventLog {
             && overview.is_some_and(|overview| overview.health == Health::Down)
         {
             details.severity = Severity::Critical;
+        }
+
+        match (event.service, details.event.as_str()) {
+            (Some(id), PROBLEM) => self.jobs.set_problem(id, &text),
+            (Some(id), RESOLVED) => self.jobs.set_problem(id, ""),
+            _ => {}
         }
 
         tracing::info!(

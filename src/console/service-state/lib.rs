@@ -9,6 +9,7 @@ mod durability;
 pub mod encryption;
 pub mod events;
 mod http;
+pub mod jobs;
 pub mod pairs;
 pub mod remote;
 pub mod services;

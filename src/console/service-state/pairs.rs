@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::OwnedMutexGuard;
 use utoipa::ToSchema;
 
-use pontoon_console_db::Store;
+use pontoon_console_db::{STANDBY_INVITATION, Store};
 use pontoon_control::shards::service_of;
 use pontoon_proto::RegionStatus;
 
@@ -26,8 +26,6 @@ pub const STANDBY: &str = "standby";
 const PAIR: &str = "standby-pair";
 /// The per-service setting that names the service of which it was created as a standby.
 const STANDBY_OF: &str = "standby-of";
-/// The per-service setting that holds an invitation until the service's directory has its secrets.
-const INVITATION: &str = "standby-invitation";
 /// The per-service setting that is present until the nodes have forgotten a detached standby.
 const DETACHING: &str = "standby-detaching";
 /// The per-service setting that is present once a pair has ended.
@@ -187,7 +185,7 @@ impl Pairs {
     ) -> anyhow::Result<()> {
         self.set(id, &Pair::planned(PairRole::Standby, source))?;
         if let Some(text) = invitation {
-            self.store.set(&name(INVITATION, id), text)?;
+            self.store.set(&name(STANDBY_INVITATION, id), text)?;
         }
         if let Some(source) = source {
             self.store.set(&name(STANDBY_OF, id), source)?;
@@ -198,7 +196,7 @@ impl Pairs {
 
     /// Reverts [`Pairs::plan_standby`] for a standby that could not be stored.
     pub fn cancel_standby(&self, id: &str, source: Option<&str>) {
-        let own = [PAIR, INVITATION, STANDBY_OF].map(|setting| name(setting, id));
+        let own = [PAIR, STANDBY_INVITATION, STANDBY_OF].map(|setting| name(setting, id));
         for setting in own.into_iter().chain(source.map(|id| name(PAIR, id))) {
             self.store.forget_task(&setting);
         }
@@ -211,11 +209,11 @@ impl Pairs {
 
     /// The text of the invitation that a new standby has yet to accept. It is a secret.
     pub fn invitation(&self, id: &str) -> anyhow::Result<Option<String>> {
-        self.store.setting(&name(INVITATION, id))
+        self.store.setting(&name(STANDBY_INVITATION, id))
     }
 
     pub fn forget_invitation(&self, id: &str) -> anyhow::Result<()> {
-        self.store.unset(&name(INVITATION, id))
+        self.store.unset(&name(STANDBY_INVITATION, id))
     }
 
     /// Whether the nodes of a detached service may still keep their log for its standby.

@@ -20,6 +20,7 @@ use crate::changes::Changes;
 use crate::durability::Durabilities;
 use crate::encryption::Encryptions;
 use crate::http::HttpServices;
+use crate::jobs::Jobs;
 use crate::pairs::Pairs;
 use crate::remote::Remotes;
 use crate::status_cache::StatusCache;
@@ -41,6 +42,7 @@ pub struct Services {
     pub encryptions: Encryptions,
     pub http: HttpServices,
     pub pairs: Pairs,
+    pub jobs: Arc<Jobs>,
     pub changes: Changes,
 }
 
@@ -63,6 +65,7 @@ impl Services {
             encryptions: Encryptions::new(store.clone(), changes.clone()),
             http: HttpServices::new(changes.clone()),
             pairs: Pairs::new(store.clone(), changes.clone()),
+            jobs: Arc::new(Jobs::new(store.clone(), changes.clone())),
             store,
             changes,
         }

@@ -6,7 +6,7 @@ use std::net::Ipv4Addr;
 use std::path::Path;
 use std::sync::Arc;
 
-use pontoon_console_db::Store;
+use pontoon_console_db::{DatabaseKey, Store};
 use pontoon_console_provisioning::catalog::{self, CATALOG};
 use pontoon_console_provisioning::provider::{self, Provider, ProviderConfig};
 use pontoon_control::model::Create;
@@ -28,6 +28,7 @@ pub fn local_provider(dir: &Path) -> Arc<dyn Provider> {
 /// Opens the database and the catalog in `dir`, without webhooks.
 pub fn open(dir: &Path) -> (Arc<Services>, Arc<EventLog>) {
     let store = Arc::new(Store::open(&dir.join("console.db")).unwrap());
+    store.set_key(DatabaseKey::parse(&"ab".repeat(32)).unwrap());
     let (catalog, regions) = catalog::read(&dir.join(CATALOG), None).unwrap();
     let services = Services::new(store, catalog, &regions, local_provider(dir));
     let events = EventLog::new(&services, Hooks::default());

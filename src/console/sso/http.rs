@@ -14,6 +14,7 @@ use serde_json::Value;
 use url::{Host, Url};
 
 use pontoon_console_provisioning::install_crypto_provider;
+use pontoon_net::tls;
 
 /// How long one request may take, including its response body.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(8);
@@ -47,8 +48,9 @@ impl HttpClient {
             builder = builder.no_proxy();
         }
         if let Some(path) = ca_file {
-            let roots = read_roots(path).with_context(|| format!("ca_file {}", path.display()))?;
-            builder = builder.tls_certs_merge(roots);
+            let mut roots = tls::files::roots(path).context("ca_file")?;
+            roots.add_parsable(rustls_native_certs::load_native_certs().certs);
+            builder = builder.tls_backend_preconfigured(tls::trusting(roots)?);
         }
 
         Ok(HttpClient {
@@ -110,18 +112,16 @@ impl<'c> AsyncHttpClient<'c> for TokenClient<'_> {
         Box::pin(async move {
             let mut response = self.0.call(request).await?;
             if let Ok(Value::Object(mut fields)) = serde_json::from_slice(response.body()) {
-                fields
-                    .retain(|name, _| !["expires_in", "scope", "refresh_token"].contains(&&**name));
+                fields.retain(|name, value| match name.as_str() {
+                    "expires_in" | "scope" => false,
+                    "refresh_token" => value.as_str().is_some_and(|token| !token.is_empty()),
+                    _ => true,
+                });
                 *response.body_mut() = Value::Object(fields).to_string().into_bytes();
             }
             Ok(response)
         })
     }
-}
-
-fn read_roots(path: &Path) -> anyhow::Result<Vec<reqwest::Certificate>> {
-    let text = pontoon_pem::server_authorities_text(&pontoon_pem::read(path)?)?;
-    Ok(reqwest::Certificate::from_pem_bundle(text.as_bytes())?)
 }
 
 fn is_loopback(url: &Url) -> bool {

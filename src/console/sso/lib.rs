@@ -3,7 +3,7 @@
 //! `attempts` binds a sign-in to its browser, `provider` and `http` query the identity provider,
 //! and `claims` reads its response.
 //!
-//! Invariant: the provider's tokens are never stored, logged or shown.
+//! Invariant: the provider's tokens are never logged or shown, and only refresh tokens are stored.
 
 mod attempts;
 mod claims;
@@ -20,10 +20,13 @@ use pontoon_console_db::accounts::external::ExternalIdentity;
 use pontoon_console_provisioning::now_ms;
 
 use attempts::Attempts;
+use claims::Claims;
 use provider::Provider;
 
 /// Plugs single sign-on into the console.
 pub const INTEGRATION: SsoIntegration = SsoIntegration { open };
+
+const HOUR_MS: i64 = 3_600_000;
 
 struct CodeFlow {
     config: Config,
@@ -56,12 +59,43 @@ impl SignInFlow for CodeFlow {
             return Err(Refusal::denied(code));
         }
 
-        let claims = self.provider.claims(attempt, callback.code, config).await?;
+        let (claims, refresh_token) = self.provider.claims(attempt, callback.code, config).await?;
+        self.user(&claims, refresh_token)
+    }
 
+    async fn refresh(
+        &self,
+        subject: &str,
+        refresh_token: &mut String,
+    ) -> Result<VerifiedUser, Refusal> {
+        let config = &self.config;
+        let claims = self
+            .provider
+            .refresh(subject, refresh_token, config)
+            .await?;
+
+        // Some providers send the groups only at a sign-in. Reading their absence as "no groups"
+        // would revoke the user's API tokens for good.
+        if claims.get(&config.groups_claim).is_none() {
+            return Err(Refusal::Groups(config.groups_claim.clone()));
+        }
+        self.user(&claims, None)
+    }
+}
+
+impl CodeFlow {
+    fn user(
+        &self,
+        claims: &Claims,
+        refresh_token: Option<String>,
+    ) -> Result<VerifiedUser, Refusal> {
+        let config = &self.config;
         let groups = claims.groups(&config.groups_claim)?;
         Ok(VerifiedUser {
             grants: config.grants(&groups),
             received: claims.describe_groups(&config.groups_claim, &groups),
+            confirmed_until_ms: now_ms() + i64::from(config.unconfirmed_token_hours) * HOUR_MS,
+            refresh_token,
             identity: ExternalIdentity {
                 issuer: config.issuer.clone(),
                 subject: claims.subject().into(),

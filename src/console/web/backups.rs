@@ -8,6 +8,7 @@ mod history;
 mod point;
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use axum::Router;
 use axum::extract::{Form, Path};
@@ -31,12 +32,17 @@ use super::forms::{
 };
 use super::layout::{Fields, PageResult, csrf_field, field, file};
 use super::notice::redirect_with_notice;
-use super::standby;
 use super::tabs::{Tab, tab_error, tab_page, unavailable};
 use super::user::SessionUser;
+use super::wording::reworded;
+use super::{jobs, standby};
 
+/// How long a request waits for a backup. The tab then shows the backup's progress.
+const BACKUP_TIMEOUT: Duration = Duration::from_secs(15);
 /// The `action` value of the restore form. It shows the confirmation page and restores nothing.
 const REVIEW: &str = "review-restore";
+/// The time of the daily full backup if no hour is set.
+const UNSCHEDULED: &str = "24 hours after the previous one";
 
 pub(crate) fn routes() -> Router<Arc<Console>> {
     Router::new()
@@ -82,35 +88,40 @@ async fn perform(caller: &SessionUser, id: &str, fields: &Fields) -> Result<Resp
     let service = operations.overview(id)?.service;
     operations.may(Role::Operator)?;
 
-    let result = match field(fields, "action") {
-        "base" => {
-            operations.back_up(id, true).await?;
-            "A full backup was taken. It is verified in the background.".to_string()
-        }
-        "back-up" => {
-            operations.back_up(id, false).await?;
-            "The log is archived up to now.".to_string()
+    match field(fields, "action") {
+        action @ ("base" | "back-up") => {
+            let backup = operations.back_up(id, action == "base");
+            if let Ok(result) = tokio::time::timeout(BACKUP_TIMEOUT, backup).await {
+                result?;
+            }
+            Ok(jobs::show(id, Tab::Backups))
         }
         "backup-hour" => {
-            let hour = input::hour(field(fields, "hour")).at("hour")?;
+            let hour = Some(field(fields, "hour")).filter(|hour| !input::trim(hour).is_empty());
+            let hour = hour.map(input::hour).transpose().at("hour")?;
             operations.set_backup_hour(id, hour).at("hour")?;
-            format!("The daily full backup is scheduled for {hour:02}:00 UTC.")
+
+            let time = match hour {
+                Some(hour) => format!("{hour:02}:00 UTC"),
+                None => UNSCHEDULED.into(),
+            };
+            let result = format!("The daily full backup is scheduled for {time}.");
+            Ok(redirect_with_notice(&Tab::Backups.path(id), &result))
         }
-        "fork" => return fork(caller, &service, fields).await,
+        "fork" => fork(caller, &service, fields).await,
         REVIEW => {
             let choice = point::choice(fields)?;
             let at = point::field_of(fields);
             check_reach(caller, &service, &choice.target.moment)
                 .await
                 .at(at)?;
-            return confirmation(caller, &service, &choice, &FormState::default())
+            confirmation(caller, &service, &choice, &FormState::default())
                 .await
-                .at(at);
+                .at(at)
         }
-        "restore" => return restore(caller, &service, fields).await,
-        other => return Err(unknown_action(other)),
-    };
-    Ok(redirect_with_notice(&Tab::Backups.path(id), &result))
+        "restore" => restore(caller, &service, fields).await,
+        other => Err(unknown_action(other)),
+    }
 }
 
 async fn restore(
@@ -127,23 +138,13 @@ async fn restore(
             .await
             .at("")
     };
-    let accepted = match request.await {
-        Ok(accepted) => accepted,
+    match request.await {
+        Ok(_) => Ok(jobs::show(&service.id, Tab::Backups)),
         Err(error) => {
             let form = error.into_form(fields)?;
-            return confirmation(caller, service, &choice, &form).await.at("");
+            confirmation(caller, service, &choice, &form).await.at("")
         }
-    };
-
-    let point = point::text(&choice, &accepted.target);
-    let mut result = format!("The restore to {point} has started.");
-    if let Some(warning) = accepted.warning {
-        result += &format!(" Warning: {warning}.");
     }
-    Ok(redirect_with_notice(
-        &Tab::Backups.path(&service.id),
-        &result,
-    ))
 }
 
 /// Fails if `moment` is a time before the oldest backup. Checking this before the confirmation lets
@@ -191,10 +192,7 @@ async fn fork(
             &Tab::Overview.path(&fork.service.id),
             &format!("{name} was forked from {} at {point}.", service.name),
         ),
-        None => redirect_with_notice(
-            &Tab::Overview.path(&service.id),
-            &format!("{name} is being forked at {point}. It is listed once its data is restored."),
-        ),
+        None => jobs::show(&service.id, Tab::Backups),
     })
 }
 
@@ -223,7 +221,9 @@ async fn confirmation(
     let question = Confirmation {
         title: &format!("Restore {} to {point}?", service.name),
         consequences: html! {
-            @if let Some(warning) = &warning { p.notice.warning { "Warning: " (warning) "." } }
+            @if let Some(warning) = &warning {
+                p.notice.warning { "Warning: " (reworded(warning)) "." }
+            }
             ul {
                 li { "This replaces the current data. All writes after " (point) " are discarded." }
                 li { "The service is offline during the restore, and clients are disconnected." }
@@ -397,9 +397,9 @@ impl BackupsTab<'_> {
 
     fn schedule_form(&self, form: &FormState) -> Markup {
         let hour = self.overview.service.backup_hour;
-        let unset = (String::new(), "24 hours after the previous one".to_string());
+        let unset = (String::new(), UNSCHEDULED.to_string());
         let hours = (0..24).map(|hour| (hour.to_string(), format!("{hour:02}:00")));
-        let options = hour.is_none().then_some(unset).into_iter().chain(hours);
+        let options = std::iter::once(unset).chain(hours);
         let select = form.select("backup-hour", "hour", "Daily full backup (UTC)", options);
         html! {
             form.fields.schedule method="post" action=(self.path) {

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use axum::Router;
 use axum::extract::{Form, Path};
-use axum::response::{IntoResponse, Response};
+use axum::response::{IntoResponse, Redirect, Response};
 use axum::routing::get;
 use maud::{Markup, html};
 
@@ -16,6 +16,7 @@ use pontoon_console_controller::deleted::DeletedService;
 use pontoon_console_controller::forks::Undelete;
 use pontoon_console_provisioning::Error;
 use pontoon_console_provisioning::names::checked_name;
+use pontoon_console_service_state::jobs::JobState;
 use pontoon_control::model::Role;
 
 use super::backups::plan_options;
@@ -24,6 +25,7 @@ use super::layout::{Fields, PageResult, csrf_field, error_response, field, page,
 use super::notice::redirect_with_notice;
 use super::tabs::{Tab, unavailable};
 use super::user::SessionUser;
+use super::wording::reworded;
 
 pub(crate) fn routes() -> Router<Arc<Console>> {
     Router::new().route("/deleted/{id}", get(ask).post(restore))
@@ -48,7 +50,7 @@ pub(crate) fn section(caller: &SessionUser) -> Markup {
                 th scope="col" { span.hidden { "Actions" } }
             }
         }
-        tbody { @for service in &all { (row(service, may_restore)) } }
+        tbody { @for service in &all { (row(caller, service, may_restore)) } }
     };
 
     html! {
@@ -59,10 +61,19 @@ pub(crate) fn section(caller: &SessionUser) -> Markup {
     }
 }
 
-fn row(service: &DeletedService, may_restore: bool) -> Markup {
+fn row(caller: &SessionUser, service: &DeletedService, may_restore: bool) -> Markup {
+    let last_attempt = caller.console().services.jobs.of(&service.id).pop();
+    let failure = last_attempt.filter(|job| job.state == JobState::Failed);
+
     html! {
         tr id={ "deleted-" (service.id) } {
-            td.name { (service.name) p.hint { (service.plan) " · " (service.id) } }
+            td.name {
+                (service.name)
+                p.hint { (service.plan) " · " (service.id) }
+                @if let Some(job) = failure {
+                    p.problem role="alert" { "The restore failed: " (reworded(&job.text)) "." }
+                }
+            }
             td.wide { (time(service.deleted_ms)) }
             td { (time(service.until_ms)) }
             td {
@@ -107,12 +118,8 @@ async fn restore(
                 &result,
             ));
         }
-        Ok(None) => {
-            return Ok(redirect_with_notice(
-                "/",
-                "The service is being restored from its backups.",
-            ));
-        }
+        // The list of services shows the progress and the outcome.
+        Ok(None) => return Ok(Redirect::to("/").into_response()),
         Err(error) => error,
     };
 

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use axum::Json;
 use axum::extract::Form;
 use axum::http::StatusCode;
+use axum::response::Response;
 use maud::{Markup, html};
 use serde::Deserialize;
 use utoipa::ToSchema;
@@ -14,12 +15,15 @@ use utoipa_axum::routes;
 use pontoon_common::input;
 use pontoon_console_controller::Console;
 use pontoon_console_provisioning::Error;
-use pontoon_console_service_admin::imports::Import;
+use pontoon_console_service_admin::imports::{Choices, Import, redact_source};
+use pontoon_control::model::Role;
 use pontoon_psync::Uri;
 
-use super::forms::{AtField, FieldError, FormState, unknown_action};
+use super::forms::{
+    AtField, Confirmation, FieldError, FormState, check_typed_name, unknown_action,
+};
+use super::jobs;
 use super::layout::{Fields, PageResult, csrf_field, error_response_from, field};
-use super::notice::redirect_with_notice;
 use super::problem::{Body, BodyErrors, CommonErrors, Path, Problem};
 use super::tabs::{Tab, tab_page};
 use super::user::{SessionUser, TokenUser};
@@ -42,6 +46,10 @@ struct Source {
     /// Delete the service's data first. Without this, a service that has data is left unchanged.
     #[serde(default)]
     replace: bool,
+    /// Confirm that you stop the source's writers before the cut-over. Without this, an import is
+    /// incomplete if its source refuses both PSYNC and CLIENT PAUSE.
+    #[serde(default)]
+    writers_stopped: bool,
 }
 
 /// Starts importing from a running Redis server, and replicates its writes until the cut-over.
@@ -52,7 +60,11 @@ async fn import(
     Path(id): Path<String>,
     Body(from): Body<Source>,
 ) -> Result<(StatusCode, Json<Import>), Problem> {
-    let import = operations.import(&id, &from.source, from.replace)?;
+    let choices = Choices {
+        replace: from.replace,
+        writers_stopped: from.writers_stopped,
+    };
+    let import = operations.import(&id, &from.source, choices)?;
     Ok((StatusCode::ACCEPTED, Json(import)))
 }
 
@@ -90,7 +102,7 @@ async fn stop_import(
     Ok(StatusCode::NO_CONTENT)
 }
 
-/// Renders the form that starts an import, or the progress of the one that is running.
+/// Renders the form that starts an import. The service's header shows its progress.
 pub(crate) fn import_form(caller: &SessionUser, id: &str) -> Markup {
     card(caller, id, &FormState::default())
 }
@@ -102,22 +114,17 @@ fn card(caller: &SessionUser, id: &str, form: &FormState) -> Markup {
             h2 { "Import from a running Redis server" }
             p.hint.intro {
                 "The import replicates from the source, which keeps accepting writes. The cut-over "
-                "pauses those writes, copies the remaining changes and compares the data."
+                "pauses those writes, copies the remaining changes and compares the data. If it "
+                "succeeds, the source accepts no more writes."
             }
-            @if let Ok(import) = caller.operations.importing(id) {
-                p { "From " code { (import.source) } ": " (import.said) }
-                (form.error_at("source"))
-                div.actions {
-                    button name="action" value="cut-over" { "Cut over" }
-                    button.plain name="action" value="stop" { "Stop" }
-                }
-            } @else {
-                (form.input("source", "source", "Source").required()
-                    .placeholder("redis://:password@old:6379"))
-                (form.checkbox("replace", "replace", "Delete existing data first"))
-                (form.checkbox("insecure", "insecure", "Do not verify the source's TLS certificate"))
-                button.plain name="action" value="import" { "Import" }
-            }
+            (form.input("source", "source", "Source").required()
+                .placeholder("redis://:password@old:6379"))
+            (form.checkbox("replace", "replace", "Delete existing data first")
+                .hint("You are asked to confirm."))
+            (form.checkbox("insecure", "insecure", "Do not verify the source's TLS certificate"))
+            (form.checkbox("writers-stopped", "writers-stopped", "I will stop the writers myself")
+                .hint("For a source that cannot be paused, such as ElastiCache."))
+            button.plain name="action" value="import" { "Import" }
             (form.error_at(""))
         }
     }
@@ -133,7 +140,7 @@ pub(crate) async fn submit(
     let path = Tab::Data.path(&id);
     let fail = |e: Error| error_response_from(Some(&caller), &e, &path);
     match perform(&caller, &id, &fields) {
-        Ok(result) => Ok(redirect_with_notice(&path, result)),
+        Ok(response) => Ok(response),
         Err(error) => {
             let form = error.into_form(&fields).map_err(fail)?;
             let page = tab_page(&caller, &id, Tab::Data, &card(&caller, &id, &form));
@@ -142,7 +149,7 @@ pub(crate) async fn submit(
     }
 }
 
-fn perform(caller: &SessionUser, id: &str, fields: &Fields) -> Result<&'static str, FieldError> {
+fn perform(caller: &SessionUser, id: &str, fields: &Fields) -> Result<Response, FieldError> {
     let operations = &caller.operations;
     match field(fields, "action") {
         "import" => {
@@ -150,18 +157,64 @@ fn perform(caller: &SessionUser, id: &str, fields: &Fields) -> Result<&'static s
             if field(fields, "insecure") == "yes" {
                 source = Uri::made_insecure(&source);
             }
+
             let replace = field(fields, "replace") == "yes";
-            operations.import(id, &source, replace).at("source")?;
-            Ok("The import has started. Its outcome will be listed in the service's events.")
+            if replace && let Some(page) = confirmation(caller, id, fields)? {
+                return Ok(page);
+            }
+            let choices = Choices {
+                replace,
+                writers_stopped: field(fields, "writers-stopped") == "yes",
+            };
+            operations.import(id, &source, choices).at("source")?;
         }
-        "cut-over" => {
-            operations.cut_over(id)?;
-            Ok("The cut-over has started. Its outcome will be listed in the service's events.")
-        }
-        "stop" => {
-            operations.stop_import(id)?;
-            Ok("The import was stopped. The data imported so far is kept.")
-        }
-        other => Err(unknown_action(other)),
+        "cut-over" => operations.cut_over(id)?,
+        "stop" => operations.stop_import(id)?,
+        other => return Err(unknown_action(other)),
     }
+    Ok(jobs::show(id, Tab::Data))
+}
+
+/// Renders the confirmation of an import that deletes the service's data, unless the user has just
+/// confirmed it.
+fn confirmation(
+    caller: &SessionUser,
+    id: &str,
+    fields: &Fields,
+) -> Result<Option<Response>, FieldError> {
+    let name = caller.operations.overview(id)?.service.name;
+    caller.operations.may(Role::Operator)?;
+    let source = input::trim(field(fields, "source"));
+    let shown = redact_source(source).at("source")?;
+
+    let form = match check_typed_name(fields, &name, "deleted") {
+        Ok(()) => return Ok(None),
+        Err(error) if fields.contains_key("name") => FormState::refused(fields, "name", &error),
+        Err(_) => FormState::default(),
+    };
+
+    let path = Tab::Data.path(id);
+    let card = Confirmation {
+        title: &format!("Delete all data of {name}, and import?"),
+        consequences: html! {
+            ul {
+                li { "All keys are deleted, and replaced with those of " code { (shown) } "." }
+                li { "Nothing is deleted until the whole source has been read once." }
+                li { "Only a restore from a backup can undo this." }
+            }
+        },
+        action: &path,
+        hidden: &[
+            ("action", "import"),
+            ("replace", "yes"),
+            ("source", source),
+            ("insecure", field(fields, "insecure")),
+            ("writers-stopped", field(fields, "writers-stopped")),
+        ],
+        type_name: Some(&name),
+        button: "Delete and import",
+        cancel: &path,
+    }
+    .card(caller, &form);
+    Ok(Some(form.respond(tab_page(caller, id, Tab::Data, &card)?)))
 }

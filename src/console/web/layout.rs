@@ -144,9 +144,16 @@ fn organization_list(caller: &SessionUser) -> Markup {
     }
 }
 
-/// Renders the hidden input with the session's CSRF token, which every POST form must include.
+/// The name of the form field with [`SessionUser::page_id`].
+pub(crate) const PAGE_ID_FIELD: &str = "page-id";
+
+/// Renders the hidden inputs that every POST form must include: the session's CSRF token, and the
+/// ID by which a repeated submission is recognized.
 pub(crate) fn csrf_field(caller: &SessionUser) -> Markup {
-    html! { input type="hidden" name="csrf" value=(caller.csrf); }
+    html! {
+        input type="hidden" name="csrf" value=(caller.csrf);
+        input type="hidden" name=(PAGE_ID_FIELD) value=(caller.page_id);
+    }
 }
 
 /// Renders a notice that an action succeeded.

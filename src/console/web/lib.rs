@@ -18,6 +18,7 @@ mod deleted;
 mod events;
 mod forms;
 mod imports;
+mod jobs;
 mod layout;
 mod live;
 mod members;
@@ -30,6 +31,7 @@ mod plans;
 mod problem;
 mod proxy;
 mod release;
+mod resubmission;
 mod service;
 mod service_list;
 mod settings;
@@ -41,6 +43,7 @@ mod standby;
 mod tabs;
 mod user;
 mod webhooks;
+mod wording;
 
 use std::sync::Arc;
 
@@ -148,8 +151,9 @@ pub fn openapi() -> serde_json::Value {
 
 fn router(console: Arc<Console>) -> Router {
     let (api, document) = api::router();
+    let once = from_fn_with_state(console.clone(), resubmission::refuse);
     Router::new()
-        .merge(pages::router())
+        .merge(pages::router().route_layer(once))
         .merge(api)
         .merge(api::document(&document))
         .fallback(not_found)

@@ -90,6 +90,9 @@
 
   // Forms
 
+  // After this, a reload of a form's result requests the page instead of sending the form again.
+  history.replaceState(null, "", location.href);
+
   document.addEventListener("submit", (submit) => {
     const form = submit.target;
     if (form.method !== "post") return;

@@ -31,6 +31,7 @@ use super::alerts::tab as alerts_tab;
 use super::layout::{Fields, field};
 use super::parts::{OVERVIEW, Part};
 use super::service::overview;
+use super::tabs::Tab;
 use super::user::SessionUser;
 use super::{events, service_list, standby, tabs};
 
@@ -64,7 +65,8 @@ async fn follow_service(
     // different HTML elements, so treat them as signed out, which makes them reload.
     let caller = caller.filter(|_| !query.contains_key("shape"));
     let content = field(&query, "parts").to_string();
-    follow(caller, Page::Service { id, content })
+    let tab = Tab::labeled(field(&query, "tab"));
+    follow(caller, Page::Service { id, tab, content })
 }
 
 fn follow(caller: Option<SessionUser>, page: Page) -> Response {
@@ -109,6 +111,7 @@ enum Page {
     Events(String),
     Service {
         id: String,
+        tab: Tab,
         /// Names the parts that the page has besides the header.
         content: String,
     },
@@ -119,9 +122,9 @@ impl Page {
         Ok(match self {
             Page::Services(query) => service_list::live_parts(caller, query)?.into(),
             Page::Events(service) => vec![("events", events::one_page(caller, service, None)?)],
-            Page::Service { id, content } => {
+            Page::Service { id, tab, content } => {
                 let overview = caller.operations.overview(id)?;
-                let mut parts = vec![("now", tabs::header(caller, &overview))];
+                let mut parts = vec![("now", tabs::header(caller, &overview, *tab))];
                 if content == alerts_tab::STATES {
                     let alerts = caller.operations.alerts(id)?.alerts;
                     parts.push((alerts_tab::STATES, alerts_tab::states(&alerts)));

@@ -86,9 +86,9 @@ struct ChangeMember {
     /// Generate a new password and return it.
     #[serde(default)]
     reset_password: bool,
-    /// If the new role is lower, revoke the member's API tokens.
-    #[serde(default)]
-    revoke_tokens: bool,
+    /// Whether a demotion revokes the member's API tokens, which is the default. Otherwise they
+    /// get at most the new role.
+    revoke_tokens: Option<bool>,
 }
 
 /// The result of updating a member.
@@ -98,7 +98,7 @@ struct Changed {
     password: Option<String>,
     /// The member's API tokens that a demotion revoked.
     revoked_tokens: Vec<Token>,
-    /// The member's API tokens that a demotion kept, with their roles unchanged.
+    /// The member's API tokens that a demotion kept, with at most the new role.
     remaining_tokens: Vec<Token>,
 }
 
@@ -119,7 +119,7 @@ async fn change_member(
         operations.managed_member(&name)?;
     }
 
-    let policy = TokenPolicy::revoke_if(change.revoke_tokens);
+    let policy = TokenPolicy::revoke_if(change.revoke_tokens != Some(false));
     let outcome = match change.role {
         Some(role) => operations.set_access(&name, Some(role), policy)?,
         None => TokenOutcome::default(),
@@ -139,14 +139,14 @@ async fn change_member(
 #[derive(Debug, Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
 struct Removal {
-    /// Whether to revoke the member's API tokens. If omitted, they are kept.
+    /// Whether to revoke the member's API tokens. If false, a member who has any is not removed.
     revoke_tokens: Option<bool>,
 }
 
-/// Removes a member and signs them out.
+/// Removes a member, signs them out and revokes their API tokens.
 ///
-/// With `revoke_tokens`, the response lists the member's tokens. Without it, the response has no
-/// body, and the header `Pontoon-Remaining-Tokens` lists the IDs of the tokens that remain.
+/// With `revoke_tokens`, the response lists the revoked tokens. Without it, the response has no
+/// body.
 #[utoipa::path(delete, path = "/api/v1/members/{name}", security(("token" = [])),
     params(("name" = String, Path), Removal),
     responses((status = 200, body = TokenOutcome), (status = 204), CommonErrors))]
@@ -155,15 +155,14 @@ async fn remove_member(
     Path(name): Path<String>,
     Query(removal): Query<Removal>,
 ) -> Result<Response, Problem> {
-    let policy = TokenPolicy::revoke_if(removal.revoke_tokens == Some(true));
+    let policy = TokenPolicy::revoke_if(removal.revoke_tokens != Some(false));
     let outcome = operations.set_access(&name, None, policy)?;
     if removal.revoke_tokens.is_some() {
         return Ok(Json(outcome).into_response());
     }
 
-    // Clients of earlier releases expect status 204.
-    let ids: Vec<_> = outcome.remaining_tokens.into_iter().map(|t| t.id).collect();
-    let headers = [("pontoon-remaining-tokens", ids.join(","))];
+    // Clients of earlier releases expect status 204, and this header.
+    let headers = [("pontoon-remaining-tokens", "")];
     Ok((StatusCode::NO_CONTENT, headers).into_response())
 }
 

@@ -86,7 +86,8 @@ impl Problem {
     pub(crate) fn unauthorized(sent: bool) -> Problem {
         let message = if sent {
             "invalid API token: it has expired, was revoked, or belongs to another console; \
-             ask an administrator for a new one"
+             ask an administrator for a new one. If its creator uses single sign-on, they may only \
+             need to sign in again"
         } else {
             "missing API token; send the header Authorization: Bearer TOKEN"
         };

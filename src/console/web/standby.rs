@@ -119,11 +119,16 @@ async fn perform(caller: &SessionUser, id: &str, fields: &Fields) -> Result<Resp
         }
         "force" => {
             check_name()?;
+            let was_standby = status::is_standby(caller, id);
             operations.promote_standby(id, true).await?;
-            format!(
-                "{name} is the source now. Give your applications its URI and CA certificate, and \
-                 keep them away from the old source."
-            )
+            if was_standby {
+                format!(
+                    "{name} is the source now. Give your applications its URI and CA certificate, \
+                     and keep them away from the old source."
+                )
+            } else {
+                format!("{name} accepts writes again.")
+            }
         }
         "resync" => {
             check_name()?;

@@ -5,13 +5,15 @@ use maud::{Markup, html};
 
 use pontoon_console_controller::shards::STALLED;
 use pontoon_console_provisioning::Error;
+use pontoon_console_service_state::jobs::JobKind;
 use pontoon_control::model::{Health, Overview};
 use pontoon_control::shards::{id_of, service_of, split};
 
 use super::layout::{badge, capitalized, error_response, link, log_failure, page_with_heading};
 use super::problem::status_and_code;
 use super::user::SessionUser;
-use super::{plans, shards, standby};
+use super::wording::reworded;
+use super::{jobs, plans, shards, standby};
 
 /// A tab of a service's page.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -54,8 +56,14 @@ impl Tab {
         }
     }
 
-    fn label(self) -> &'static str {
+    pub(crate) fn label(self) -> &'static str {
         self.label_and_suffix().0
+    }
+
+    /// The tab with this label, or else the Overview.
+    pub(crate) fn labeled(label: &str) -> Tab {
+        let found = Tab::ALL.into_iter().find(|tab| tab.label() == label);
+        found.unwrap_or(Tab::Overview)
     }
 
     /// Whether this tab shows one shard at a time, and not the whole service.
@@ -113,7 +121,8 @@ pub(crate) fn framed(
 ) -> Response {
     let id = &overview.service.id;
     let name = &overview.service.name;
-    let live = link(&format!("/services/{id}/live"), &[("parts", parts)]);
+    let query = [("parts", parts), ("tab", tab.label())];
+    let live = link(&format!("/services/{id}/live"), &query);
     let shard_ids = caller.console().store.shard_ids(id).unwrap_or_default();
     let path = |tab: Tab| {
         tab.path(if tab.is_per_shard() {
@@ -125,7 +134,7 @@ pub(crate) fn framed(
 
     let heading = html! {
         a.back href="/" { "← Services" }
-        div #now data-part data-live=(live) { (header(caller, overview)) }
+        div #now data-part data-live=(live) { (header(caller, overview, tab)) }
         nav.tabs aria-label="Service" {
             @for other in Tab::ALL {
                 a href=(path(other)) aria-current=[(other == tab).then_some("page")] {
@@ -140,8 +149,8 @@ pub(crate) fn framed(
     page_with_heading(&title, Some(caller), &heading, body).into_response()
 }
 
-/// Renders the service's header: its name, its status and any operations in progress.
-pub(crate) fn header(caller: &SessionUser, overview: &Overview) -> Markup {
+/// Renders the service's header: its name, its status, and its jobs as `tab` shows them.
+pub(crate) fn header(caller: &SessionUser, overview: &Overview, tab: Tab) -> Markup {
     let console = caller.console();
     let service = &overview.service;
     let progress = console.reshard_progress(&service.id);
@@ -149,6 +158,17 @@ pub(crate) fn header(caller: &SessionUser, overview: &Overview) -> Markup {
     let is_troubled = matches!(overview.health, Health::Down | Health::Degraded) || is_stalled;
     let firing = console.firing_alerts(&service.id);
     let (whole, number) = split(&service.id);
+
+    let all_jobs = caller.operations.jobs(&service.id).unwrap_or_default();
+    let shows_activity = |job| jobs::shows_activity(job, overview, is_troubled);
+    let is_in_job = all_jobs.iter().any(shows_activity);
+    // The command line can change the shards of the cluster that has started this console.
+    let mut running = all_jobs.iter().filter(|job| job.is_running());
+    let progress = progress.filter(|_| !running.any(|job| job.kind == JobKind::Resharding));
+    let doing = match overview.health {
+        Health::Deleting => reworded(&overview.doing),
+        _ => overview.doing.clone(),
+    };
 
     html! {
         h1 {
@@ -160,8 +180,8 @@ pub(crate) fn header(caller: &SessionUser, overview: &Overview) -> Markup {
             (plans::name(console, service)) " · " (plans::location(console, overview)) " · "
             (service.id)
         }
-        @if !overview.doing.is_empty() {
-            p.notice.warning[is_troubled] role="status" { (overview.doing) }
+        @if !doing.is_empty() && !is_in_job {
+            p.notice.warning[is_troubled] role="status" { (doing) }
         }
         (standby::status::notice(caller, &service.id))
         @if let Some(progress) = progress { (shards::progress_bar(progress)) }
@@ -175,8 +195,6 @@ pub(crate) fn header(caller: &SessionUser, overview: &Overview) -> Markup {
                 (alert.condition.as_deref().unwrap_or_default())
             }
         }
-        @for fork in &overview.forks {
-            p.notice role="status" { "Creating fork " (fork.name) ": " (fork.said) }
-        }
+        (jobs::list(caller, overview, &all_jobs, tab))
     }
 }

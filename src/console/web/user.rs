@@ -73,6 +73,8 @@ pub(crate) struct SessionUser {
     pub session: String,
     /// The CSRF token that each form must carry.
     pub csrf: String,
+    /// A random ID that tells the forms of this response from those of any other.
+    pub page_id: String,
     /// The operations authorized for this member.
     pub operations: Operations,
     /// The organizations that the member can switch between.
@@ -140,6 +142,7 @@ impl OptionalFromRequestParts<Arc<Console>> for SessionUser {
             Some(SessionUser {
                 session,
                 csrf,
+                page_id: secret::make(),
                 operations,
                 organizations,
                 path: parts.uri.path().into(),

@@ -20,7 +20,7 @@ use clap::error::ErrorKind;
 use pontoon_backup::scratch::{self, MEMORY};
 use pontoon_common::telemetry;
 use pontoon_common::{fs, lock_file};
-use pontoon_console_backups::{Archives, MASTER_KEY};
+use pontoon_console_backups::{Archives, MASTER_KEY, accept_master_key, ensure_store_has_no_key};
 use pontoon_console_controller::integrations::NotIncluded;
 use pontoon_console_controller::{Console, ConsoleConfig, Integrations, acme, auth, dns};
 use pontoon_console_provisioning::catalog::CATALOG;
@@ -52,7 +52,8 @@ use super::outbound::OutboundArgs;
 #[command(after_help = "\
 Examples:
   pontoon console --dir ./console
-  pontoon console --dir ./console --disk-key /mnt/keys/disk.key
+  pontoon console --dir ./console --disk-key /mnt/keys/disk.key \\
+      --master-key /mnt/keys/master.key
   pontoon console --dir ./console --listen 0.0.0.0:8443 \\
       --name console.example.com
   pontoon console --dir ./console --public-url https://console.example.com \\
@@ -99,8 +100,8 @@ pub(super) struct Args {
     /// [default: DIR/archive]
     #[arg(long, value_name = "URL", env = "PONTOON_BACKUP_STORE", value_parser = parse_store)]
     backup_store: Option<String>,
-    /// File with the master key that encrypts backups [default: DIR/master.key, created at the
-    /// first start]
+    /// File with the master key that encrypts backups; with a disk key, it must be outside --dir
+    /// [default: DIR/master.key, created at the first start]
     #[arg(long, value_name = "FILE", env = "PONTOON_MASTER_KEY")]
     master_key: Option<PathBuf>,
     #[command(flatten)]
@@ -356,12 +357,6 @@ pub(super) fn run(mut args: Args, integrations: &Integrations) -> anyhow::Result
     let engines = args.engines_file()?;
     let webhooks = args.webhook_options();
     let disk_key = args.disk_key()?;
-    if disk_key.is_some() && args.master_key.is_none() && args.backup_store.is_none() {
-        tracing::warn!(
-            "the backups and their key are both in the console's directory, so encrypted disks do \
-             not protect them; move the key, and pass --master-key"
-        );
-    }
 
     let dir = args.dir.canonicalize()?;
     let path = dir.join("lock");
@@ -379,11 +374,15 @@ pub(super) fn run(mut args: Args, integrations: &Integrations) -> anyhow::Result
     ensure_certificate(&dir, &names, certs::RENEW_BEFORE)?;
     let certificate = Certificate::open(built_in)?;
 
+    let archive = args
+        .backup_store
+        .unwrap_or_else(|| dir.join("archive").display().to_string());
     let key = match args.master_key {
         Some(path) => path,
         None => {
             let path = dir.join(MASTER_KEY);
             if !fs::exists(&path)? {
+                pontoon_term::runtime(1)?.block_on(ensure_store_has_no_key(&archive))?;
                 create_master_key(&path)?;
                 tracing::warn!(
                     "created the master key {}; copy it to a safe place, as no backup can be read \
@@ -395,9 +394,6 @@ pub(super) fn run(mut args: Args, integrations: &Integrations) -> anyhow::Result
         }
     };
 
-    let archive = args
-        .backup_store
-        .unwrap_or_else(|| dir.join("archive").display().to_string());
     let shared = std::path::absolute(args.scratch.as_deref().unwrap_or(MEMORY.as_ref()))?;
     let name = xxhash_rust::xxh3::xxh3_64(dir.as_os_str().as_bytes());
     let scratch = scratch::home(&shared, &format!("{name:016x}")).with_context(|| {
@@ -462,6 +458,7 @@ pub(super) fn run(mut args: Args, integrations: &Integrations) -> anyhow::Result
         };
         let mut provider = Local::new(dir.join("services"), bind, endpoint)?;
         set_port_range(&mut provider, args.service_ports.unwrap_or_default());
+        accept_master_key(&archives, &dir).await?;
         let config = ConsoleConfig {
             dir: &dir,
             catalog: &catalog,

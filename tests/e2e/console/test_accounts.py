@@ -141,23 +141,23 @@ def test_a_demotion_ends_sessions_streams_tokens_and_invitations(console):
 
 
 def test_a_kept_token_is_reported_and_not_inherited(console):
-    kept = secret_from(add_admin(console, "cy")[0], "add-token", "kept")
-    kept_id = tokens(console)["kept"]["id"]
-    status, _, headers = call(console, kept, "DELETE", "/members/cy")
-    assert (status, headers["Pontoon-Remaining-Tokens"]) == (204, kept_id)
+    earlier = secret_from(add_admin(console, "cy")[0], "add-token", "earlier")
+    status, _, headers = call(console, earlier, "DELETE", "/members/cy")
+    assert (status, headers["Pontoon-Remaining-Tokens"]) == (204, "")
 
     namesake, _ = add_admin(console, "cy")
-    secret_from(namesake, "add-token", "later")
-    assert "creator removed" in namesake.get("/members").text
-    assert "cy (removed)" in cli(console, "tokens")
+    later = secret_from(namesake, "add-token", "later")
+    assert call(console, earlier, "GET", "/me")[0] == 401
     demoted = cli(console, "set-role", "--name", "cy", "--role", "viewer", "--keep-tokens")
-    assert "kept the API token later" in demoted and kept_id not in demoted
+    assert "kept the API token later" in demoted and "earlier" not in demoted
     assert console.api("DELETE", "/members/CY")[0] == 404
     assert "revoked the API token later" in cli(console, "remove-member", "--name", " cy ", "--yes")
+    assert call(console, later, "GET", "/me")[0] == 401
 
-    assert call(console, kept, "GET", "/me")[0] == 200
-    cli(console, "revoke-token", kept_id)
-    assert call(console, kept, "GET", "/me")[0] == 401
+    secret = cli(console, "add-token", "--name", "own", "--role", "viewer").split()[-1]
+    assert call(console, secret, "GET", "/me")[0] == 200
+    cli(console, "revoke-token", tokens(console)["own"]["id"])
+    assert call(console, secret, "GET", "/me")[0] == 401
 
 
 def test_invitations_and_organizations_on_the_command_line(console):

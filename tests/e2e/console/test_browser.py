@@ -269,7 +269,7 @@ def test_a_past_second_or_minute_is_forked_and_restored(me, step):
     service_id = create(me, name, "startup")
     client = connect(me)
     me.follow("Backups", "Back up now")
-    me.sees("A full backup was taken", "[role=status].success")
+    me.sees("The backup was taken", ".job")
 
     client.set("k", "x")
     moment = (int(time.time()) + 1) // step * step + step
@@ -307,7 +307,7 @@ def test_a_past_second_or_minute_is_forked_and_restored(me, step):
     assert client.exists(*after) == len(after)
     me.fill("#confirm", name)
     me.follow("Restore service")
-    me.sees("has started", "[role=status].success")
+    me.sees(f"Restore to {utc:%Y-%m-%dT%H:%M:%S}", ".job")
     me.follow("Overview")
 
     def is_done():
@@ -359,7 +359,7 @@ def test_a_service_gets_shards_and_is_forked_with_the_slider(me, console):
     check_layout(me, "sharded-backups")
     me.fill("#fork-name", "before its keys")
     me.follow("Fork")
-    me.sees("before its keys", "[role=status].success")
+    me.sees("before its keys", "main")
     me.follow("Services", "before its keys")
     me.sees_status("running")
     assert connect(me).dbsize() == 0 and me.text("#shards") == ""
@@ -375,7 +375,7 @@ def test_a_service_is_resized_deleted_and_undeleted(me, console):
     me.click("[name=tier][value=startup]")
     me.click("[name=plan][value=startup-2]")
     me.follow("Change plan")
-    me.sees("The plan was changed to Startup-2", "[role=status].success")
+    me.sees("Change to the plan Startup-2", ".job")
     wait_for("more memory", lambda: client.info("memory")["maxmemory"] // small == 8, 120)
     me.sees_status("running")
     client.set("last", "write")

@@ -91,7 +91,7 @@ def test_a_service_is_encrypted_and_follows_the_key_file(new_console, key):
 
     with MarkedWriter(service) as writer:
         assert marked_files(console.dir)
-        assert "being replaced" in me.post(path, action="encrypt").result
+        assert "Encryption of the disks: in progress" in me.post(path, action="encrypt").text
         shown = pontoon("service", "encrypt", service_id, "on", "--wait", "--dir", console.dir)
         assert f"encrypted with key {disk_key('list', key)}" in shown.stdout
 

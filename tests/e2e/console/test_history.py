@@ -19,7 +19,7 @@ def test_history_survives_a_downgrade_and_is_restored_from_the_tab(new_console):
     def window():
         return console.api("GET", f"{path}/recovery-window")[1]
 
-    assert "full backup was taken" in user.post(tab, action="base").result
+    assert "The backup was taken" in user.post(tab, action="base").text
     service.client().set("version", "old")
     second = int(time.time()) + 2
     wait_for("the second to pass", lambda: service.client().time()[0] > second)
@@ -52,7 +52,8 @@ def test_history_survives_a_downgrade_and_is_restored_from_the_tab(new_console):
     wrong = user.post(tab, action="restore", time=point, name="other")
     assert "nothing was restored" in wrong.refusal("confirm")[1]
     assert service.client().get("version") == b"new"
-    assert "has started" in user.post(tab, action="restore", time=point, name="shop").result
+    started = user.post(tab, action="restore", time=point, name="shop")
+    assert started.find(r'class="job running".*?<strong>([^<]*)').startswith("Restore to")
     wait_for("the old value", lambda: service.client().get("version") == b"old", 120)
 
 

@@ -86,7 +86,8 @@ def test_a_hobbyist_restores_its_full_backup_and_undoes_that(new_console):
     assert f'name="state" value="{first}"' in user.get(tab).source
     question = user.post(tab, action="review-restore", state=first)
     state = question.find(r'name="state" value="([^"]*)"')
-    assert "has started" in user.post(tab, action="restore", state=state, name="shop").result
+    started = user.post(tab, action="restore", state=state, name="shop")
+    assert "Restore to the last state before the restore" in started.text
     wait_for("the replaced state", lambda: shop.command("KEYS", "*") == [b"later"], 120)
 
 

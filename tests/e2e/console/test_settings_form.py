@@ -109,6 +109,7 @@ def test_one_button_saves_what_changed(service):
 
     general = {"service-name": HOSTILE, "backup-hour": "5", "maintenance-day": "friday"}
     server = {"allow-list": "127.0.0.1 # me\r\n::1", "timeout": " 5 min", "lua-scripting": None}
+    other_tab = service.open()
     saved = form.save(general | server)
     assert saved.page.result == (
         f"Saved. Name: {HOSTILE}. Daily full backup (UTC): 05:00. IP allow-list: 127.0.0.1 ::1. "
@@ -119,7 +120,7 @@ def test_one_button_saves_what_changed(service):
     assert service.values() == before | changed
     now = service.stored()
     assert (now["name"], now["backup_hour"], now["window"]["day"]) == (HOSTILE, 5, "friday")
-    assert form.save(general | server).page.result == "There were no changes to save."
+    assert other_tab.save(general | server).page.result == "There were no changes to save."
 
 
 @pytest.mark.parametrize(

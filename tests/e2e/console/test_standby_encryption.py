@@ -1,7 +1,9 @@
-"""A console does not store the data of an encrypted source unencrypted without saying so."""
+"""A console does not store the data of an encrypted source unencrypted without consent."""
+
+import json
 
 import pytest
-from test_standby_regions import create_standby
+from test_standby_regions import create_standby, request_standby
 
 from disk_keys import new_key
 from harness import wait_for
@@ -28,8 +30,20 @@ def test_a_standby_is_encrypted_like_its_source(invitation, new_console, tmp_pat
 
 
 @pytest.mark.long
+def test_a_console_without_a_key_refuses_an_unencrypted_standby(invitation, new_console):
+    console = new_console()
+    status, reply = request_standby(console, standby_invitation=invitation)
+    assert status == 422 and "set encrypted_disks to false" in reply["message"]
+
+    west = create_standby(console, standby_invitation=invitation, encrypted_disks=False)
+    wait_for("the warning", lambda: WARNING in (west.pair()["warning"] or ""))
+
+
+@pytest.mark.long
 def test_a_console_without_a_key_warns_of_an_unencrypted_standby(invitation, new_console):
-    west = create_standby(new_console(), standby_invitation=invitation)
+    # The source may have been encrypted after it wrote the invitation.
+    earlier = json.dumps(json.loads(invitation) | {"encrypted_disks": False})
+    west = create_standby(new_console(), standby_invitation=earlier)
 
     wait_for("the warning", lambda: WARNING in (west.pair()["warning"] or ""))
     wait_for("the alert", lambda: any(WARNING in text for text in west.problems()), 120)

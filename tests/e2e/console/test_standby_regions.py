@@ -211,7 +211,7 @@ def test_a_drill_with_two_consoles(new_console):
 
     pair = west.api("POST", "/standby/promote", {"force": True})["standby"]
     assert (pair["generation"], pair["current_at"]) == (2, None)
-    assert "the old source accepts writes" in pair["problem"]
+    assert "an old source that is still running accepts writes" in pair["problem"]
     assert west.events("forced promotion")[0]["severity"] == "warning"
     assert west.client().mget("replicated", "lost") == [b"1", None]
     west.client().set("later", 1)
@@ -360,11 +360,17 @@ def test_a_standby_that_loses_its_disk_stays_read_only(new_console):
 def test_a_full_standby_follows_again_with_a_larger_plan(new_console):
     console = new_console()
     east = Side(console, console.create("hobbyist", "east"))
-    west = create_standby(console, standby_of=east.id)
+    # Only with an invitation can the source grow first.
+    invited = east.api("POST", "/standby/invitation")
+    west = create_standby(console, standby_invitation=invited["invitation"])
+    wait_following(east, west)
     assert "standby region needs" in str(east.api("GET", "/plan-change?plan=hobbyist-1"))
     east.api("PATCH", "", {"plan": "hobbyist-1"})
     console.wait_running(east.id)
     wait_following(east, west)
+    for side in east, west:
+        side.wait_event("the standby has less memory than its source")
+        assert "less memory" in side.pair()["warning"]
 
     client = east.client()
     for number in range(300):

@@ -12,7 +12,7 @@ from test_standby_regions import Side, create_standby
 import harness
 from harness import Console, stop_process, wait_for
 from inputs import needs_release, release_binary
-from regions import cluster_id, dev, digest
+from regions import cluster_id, dev, digest, refusal
 from shards import KEYS, Sharded, free_ports_in_a_row
 
 pytestmark = [pytest.mark.separate, pytest.mark.long_lease]
@@ -279,13 +279,14 @@ def test_clusters_with_their_own_consoles_have_shards_and_a_standby(launch, new_
     west = bundled(standby)
     wait_following(east, west, 2)
 
-    source.reshard(3)
+    assert "console's backup store" in refusal("reshard", source, 3, "--observe", 0)
+    source.reshard(3, "--without-archive")
     wait_following(east, west, 3)
     assert "pontoon cluster reshard" in east.api("POST", "/reshard", {"shards": 2}, 409)["message"]
 
     west.api("POST", "/standby/promote", {})
     write(west, "second")
-    dev("reshard", standby, 1)
+    dev("reshard", standby, 1, "--without-archive")
     wait_following(west, east, 1)
     wait_values(east, "second")
     assert east.problems() == west.problems() == []

@@ -44,7 +44,7 @@ SETTINGS = {
     "lua-scripting": [False],
     "maxmemory-policy": ["allkeys_s3fifo", "volatile-ttl"],
     "notify-keyspace-events": ["KEAn", "xE", ""],
-    "ordered-writes": [True],
+    "ordered-writes": [False],
     "redirect": [True],
     "reported-version": ["8.04.0", "7.2.6"],
     "restricted-commands": ["KEYS, debug", ""],

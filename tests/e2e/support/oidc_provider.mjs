@@ -31,6 +31,7 @@ const provider = new Provider(issuer, {
       client_id: "console",
       client_secret: readFileSync("client-secret", "utf8").trim(),
       redirect_uris: [redirectUri],
+      grant_types: ["authorization_code", "refresh_token"],
     },
   ],
   jwks: { keys: [jwk("first", "privateKey")] },
@@ -39,12 +40,18 @@ const provider = new Provider(issuer, {
   claims: { profile: ["preferred_username"], groups: ["groups"] },
   features: { devInteractions: { enabled: false }, rpInitiatedLogout: { enabled: false } },
   ttl: Object.fromEntries(
-    ["AccessToken", "Grant", "IdToken", "Interaction", "Session"].map((name) => [name, LIFETIME_S]),
+    ["AccessToken", "Grant", "IdToken", "Interaction", "RefreshToken", "Session"].map((name) => [
+      name,
+      LIFETIME_S,
+    ]),
   ),
-  findAccount: (_, sub) => ({
-    accountId: sub,
-    claims: () => ({ sub, preferred_username: sub, groups: behavior().groups[sub] }),
-  }),
+  issueRefreshToken: () => behavior().refreshes === true,
+  rotateRefreshToken: true,
+  findAccount: (_, sub) => {
+    const { groups } = behavior();
+    const claims = () => ({ sub, preferred_username: sub, groups: groups[sub] });
+    return sub in groups ? { accountId: sub, claims } : undefined;
+  },
   renderError: (ctx, error) => {
     ctx.body = error;
   },

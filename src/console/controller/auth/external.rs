@@ -6,6 +6,8 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 use pontoon_common::input;
+use pontoon_console_db::accounts::ChangeResult;
+use pontoon_console_db::accounts::external::Synchronized;
 use pontoon_console_db::{NewEvent, SIGN_IN};
 use pontoon_console_provisioning::names::MAIN;
 use pontoon_console_provisioning::{Error, now_ms};
@@ -16,38 +18,45 @@ use crate::auth::Authenticator;
 use crate::sso::VerifiedUser;
 
 impl Authenticator {
+    pub(super) fn note_in(&self, org: &str, by: &str, kind: &str, text: &str) {
+        self.events.note_event(NewEvent {
+            service: None,
+            org,
+            by,
+            kind,
+            text,
+        });
+    }
+
     /// Synchronizes the user's memberships with their grants, each of which names an organization
-    /// by its ID or name. Starts a session, and returns the value of its cookie.
+    /// by its ID or name.
+    pub(super) fn synchronize(&self, user: &VerifiedUser) -> ChangeResult<Synchronized> {
+        let store = &self.store;
+        let grants = highest_roles(&store.organizations()?, &user.grants);
+        let account = store.synchronize_account(&user.identity, &grants, now_ms())?;
+
+        if let Ok(account) = &account {
+            for (org, change) in &account.changes {
+                self.note_in(org, "single sign-on", "members", change);
+            }
+            store.confirm_account(&account.name, user.confirmed_until_ms)?;
+            if let Some(token) = &user.refresh_token {
+                store.set_refresh_token(&account.name, token)?;
+            }
+        }
+        Ok(account)
+    }
+
+    /// Synchronizes the user's memberships, starts a session, and returns the value of its cookie.
     ///
     /// # Errors
     /// [`Error::Forbidden`], with a text for the user, if they have access to no organization.
     pub fn sign_in_external(&self, user: &VerifiedUser, from: IpAddr) -> Result<String, Error> {
-        let note = |org: &str, by: &str, kind: &str, text: &str| {
-            self.events.note_event(NewEvent {
-                service: None,
-                org,
-                by,
-                kind,
-                text,
-            });
-        };
-
-        let grants = highest_roles(&self.store.organizations()?, &user.grants);
-        let account = self
-            .store
-            .synchronize_account(&user.identity, &grants, now_ms())?;
-        let account = account.map_err(|why| {
-            note(
-                MAIN,
-                "",
-                SIGN_IN,
-                &format!("failed single sign-on from {from}: {}", why.0),
-            );
+        let account = self.synchronize(user)?.map_err(|why| {
+            let text = format!("failed single sign-on from {from}: {}", why.0);
+            self.note_in(MAIN, "", SIGN_IN, &text);
             no_access(&why.0)
         })?;
-        for (org, change) in &account.changes {
-            note(org, "single sign-on", "members", change);
-        }
 
         let name = &account.name;
         let mut refusals = account.refusals;
@@ -57,7 +66,7 @@ impl Authenticator {
         }
         for (org, why) in &refusals {
             let text = format!("failed single sign-on as {name} from {from}: {why}");
-            note(org, "", SIGN_IN, &text);
+            self.note_in(org, "", SIGN_IN, &text);
         }
         if account.organizations.is_empty()
             && let Some((_, why)) = refusals.first()
@@ -68,7 +77,7 @@ impl Authenticator {
         let cookie = start_session(&self.store, name)?;
         let text = format!("signed in from {from} with single sign-on");
         for org in &account.organizations {
-            note(org, name, SIGN_IN, &text);
+            self.note_in(org, name, SIGN_IN, &text);
         }
         Ok(cookie)
     }
@@ -131,6 +140,8 @@ mod tests {
             identity,
             grants,
             received: String::new(),
+            confirmed_until_ms: 1000,
+            refresh_token: None,
         };
         console.auth.sign_in_external(&user, [127, 0, 0, 1].into())
     }
@@ -181,6 +192,8 @@ mod tests {
                 .unwrap();
             sign_in(&console, "ada", &[Role::Admin]).unwrap();
             assert!(who(&console, &cookie).is_some());
+            assert!(console.store.token("h", 999).unwrap().is_some());
+            assert_eq!(console.store.token("h", 1000).unwrap(), None);
 
             assert_eq!(
                 sign_in(&console, "ada", &reduced).is_err(),

@@ -62,13 +62,13 @@ impl Operations {
         Ok(password)
     }
 
-    /// Changes a member's role. A demotion signs them out, and their tokens remain valid.
+    /// Changes a member's role. A demotion signs them out and revokes their tokens.
     ///
     /// # Errors
     /// Fails if the caller lacks permission, there is no such member, or no administrator would
     /// remain.
     pub fn set_role(&self, name: &str, role: Role) -> Result<(), Error> {
-        self.set_access(name, Some(role), TokenPolicy::Keep)
+        self.set_access(name, Some(role), TokenPolicy::Revoke)
             .map(drop)
     }
 
@@ -172,13 +172,13 @@ impl Operations {
         Ok(())
     }
 
-    /// Removes a member and signs them out. Their tokens remain valid.
+    /// Removes a member, signs them out and revokes their tokens.
     ///
     /// # Errors
     /// Fails if the caller lacks permission, there is no such member, or no administrator would
     /// remain.
     pub fn remove_member(&self, name: &str) -> Result<(), Error> {
-        self.set_access(name, None, TokenPolicy::Keep).map(drop)
+        self.set_access(name, None, TokenPolicy::Revoke).map(drop)
     }
 
     /// Looks up a member, and checks that the caller may manage members.

@@ -6,6 +6,7 @@
 use pontoon_console_provisioning::Error;
 use pontoon_console_service_admin::exports::{Download, ExportStatus};
 use pontoon_console_service_admin::key_deletion::job::{DeletionState, KeyDeletion};
+use pontoon_console_service_state::jobs::{JobKind, JobState};
 
 use super::Operations;
 
@@ -86,15 +87,24 @@ impl Operations {
         let on_start = |len: u64| {
             let text = format!("download of an RDB export started ({len} bytes)");
             self.note(Some(id), "data", &text);
+            self.start_job(id, JobKind::Export, "Download of an export");
         };
 
         let caller = Operations::new(self.console.clone(), self.who.clone());
         let service = id.to_string();
-        let on_failure = move |error: anyhow::Error| {
-            let text = format!("download of an RDB export is incomplete: {error}");
-            caller.note(Some(&service), "data", &text);
+        let on_end = move |sent: anyhow::Result<()>| {
+            let (state, text) = match sent {
+                Ok(()) => (JobState::Finished, "the whole file was sent".into()),
+                Err(error) => {
+                    let text = format!("download of an RDB export is incomplete: {error}");
+                    caller.note(Some(&service), "data", &text);
+                    (JobState::Failed, text)
+                }
+            };
+            let jobs = &caller.console.services.jobs;
+            jobs.end(&service, JobKind::Export, state, &text);
         };
         let exports = &self.console.admin.exports;
-        exports.download(id, export, on_start, on_failure).await
+        exports.download(id, export, on_start, on_end).await
     }
 }

@@ -26,8 +26,7 @@ pub struct CreateOptions {
     /// Names and values as users write them. They take precedence over the workload's.
     pub settings: Vec<(String, String)>,
     pub is_protected: bool,
-    /// Whether the disks are encrypted. By default they are only if a standby's source has them so,
-    /// and the console has a key.
+    /// Whether the disks are encrypted. By default they are only if a standby's source has them so.
     pub is_encrypted: Option<bool>,
     /// The number of shards. The default is 1.
     pub shards: Option<u64>,
@@ -211,7 +210,14 @@ impl Operations {
         let source = inherited.as_ref().and_then(|i| i.source.as_ref());
         if self.is_new_encrypted(options, source)? {
             let release = self.release_of_new(options, source, runtime);
-            self.check_can_encrypt(runtime, (&cloud.id, &region.id), release)?;
+            let checked = self.check_can_encrypt(runtime, (&cloud.id, &region.id), release);
+            checked.map_err(|error| match options.is_encrypted {
+                Some(_) => error,
+                None => Error::Invalid(format!(
+                    "the source's disks are encrypted, but its standby's cannot be: {error}. To \
+                     store the same data unencrypted, set encrypted_disks to false"
+                )),
+            })?;
         }
 
         let request = Create {
@@ -248,7 +254,7 @@ impl Operations {
         let encryptions = &self.console.services.encryptions;
         match (options.is_encrypted, source) {
             (None, Some(source)) => encryptions.is_wanted(&source.id),
-            (None, None) => Ok(options.has_encrypted_invitation() && encryptions.key().is_some()),
+            (None, None) => Ok(options.has_encrypted_invitation()),
             (chosen, _) => Ok(chosen == Some(true)),
         }
     }

@@ -4,6 +4,7 @@
 
 use pontoon_console_provisioning::Error;
 use pontoon_console_provisioning::catalog::Runtime;
+use pontoon_console_service_state::jobs::JobKind;
 use pontoon_supervisor::encryption::check_program;
 
 use super::{Operations, check_not_deleted};
@@ -22,7 +23,12 @@ impl Operations {
         }
 
         services.encryptions.request(id, is_encrypted)?;
-        let state = if is_encrypted { "on" } else { "off" };
+        let (state, title) = if is_encrypted {
+            ("on", "Encryption of the disks")
+        } else {
+            ("off", "Decryption of the disks")
+        };
+        self.start_job(id, JobKind::Encryption, title);
         let text = format!("encrypted disks turned {state}; the nodes are replaced one at a time");
         self.note(Some(id), "setting", &text);
         for shard in self.console.store.shard_ids(id)? {

@@ -1,7 +1,7 @@
 //! Operations that start, inspect, finish and cancel a live import.
 
 use pontoon_console_provisioning::Error;
-use pontoon_console_service_admin::imports::Import;
+use pontoon_console_service_admin::imports::{Choices, Import};
 
 use super::Operations;
 
@@ -10,11 +10,11 @@ impl Operations {
     ///
     /// # Errors
     /// Fails if an import is already running, or the source URI is invalid.
-    pub fn import(&self, id: &str, source: &str, replace: bool) -> Result<Import, Error> {
+    pub fn import(&self, id: &str, source: &str, choices: Choices) -> Result<Import, Error> {
         let service = self.authorize_change(id)?;
         self.check_not_standby(id, "data")?;
         let imports = &self.console.admin.imports;
-        imports.start(&service, source, replace)?;
+        imports.start(&service, source, choices)?;
         let import = self.importing(id)?;
         let text = format!("import from {} requested", import.source);
         self.note(Some(id), "import", &text);

@@ -10,6 +10,7 @@ use pontoon_console_db::Tombstone;
 use pontoon_console_provisioning::backup::Forked;
 use pontoon_console_provisioning::restore_target::RestoreChoice;
 use pontoon_console_provisioning::{Error, now_ms};
+use pontoon_console_service_state::jobs::JobKind;
 use pontoon_console_service_state::pairs::PairRole;
 use pontoon_control::model::Role;
 use pontoon_control::shards::service_of;
@@ -90,6 +91,9 @@ impl Operations {
         self.console
             .launcher
             .restore(id, &state.choice.name(), needed)?;
+        let title = format!("Restore to {}", state.description);
+        let jobs = &self.console.services.jobs;
+        jobs.start_with_warning(id, JobKind::Restore, &title, warning.as_deref());
 
         let mut text = format!("restore to {} requested", state.description);
         if choice.target.shift_expiry {

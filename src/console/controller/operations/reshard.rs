@@ -11,13 +11,15 @@ use utoipa::ToSchema;
 
 use pontoon_console_db::resharding::Resharding;
 use pontoon_console_provisioning::Error;
+use pontoon_console_service_state::jobs::JobKind;
 use pontoon_control::model::{DesiredState, Service};
 use pontoon_control::shards::checked_count;
 use pontoon_net::shard_status::Survey;
-use pontoon_reconciler::resharding::{Request, SURVEY_TIME, admit};
+use pontoon_reconciler::resharding::{Request, SURVEY_TIME, admit_through_failovers};
 
 use super::Operations;
 use crate::advice::WORDING;
+use crate::job_outcomes::resharding_title;
 
 /// The longest time for which a request waits while a service is observed.
 const SURVEY_SECONDS_MAX: u64 = 600;
@@ -96,10 +98,14 @@ impl Operations {
             self.check_not_standby(id, "number of shards")?;
             let plan = next_plan.unwrap_or_else(|| service.plan.clone());
             self.check_room_for_shards(&Service { plan, ..service }, count, goal)?;
-            let mut sessions = Vec::new();
-            for shard in self.console.store.shard_ids(id)? {
-                sessions.push(services.admin_session(&shard).await.ok());
-            }
+            let shards = &self.console.store.shard_ids(id)?;
+            let connect = || async move {
+                let mut sessions = Vec::new();
+                for shard in shards {
+                    sessions.push(services.admin_session(shard).await.ok());
+                }
+                sessions
+            };
 
             let request = Request {
                 goal,
@@ -109,7 +115,7 @@ impl Operations {
                 is_changing: unfinished.is_some(),
                 wording: WORDING,
             };
-            let admitted = admit(request, sessions).await;
+            let admitted = admit_through_failovers(request, connect).await;
             survey = admitted.map_err(conflict)?.unwrap_or_default();
         }
 
@@ -121,6 +127,7 @@ impl Operations {
                 ..Resharding::default()
             };
             self.console.launcher.reshard(id, change)?;
+            self.start_job(id, JobKind::Resharding, &resharding_title(goal));
             let text = if goal == current {
                 format!("eviction accepted for the change to {goal} shards")
             } else {

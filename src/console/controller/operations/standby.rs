@@ -119,6 +119,7 @@ impl Operations {
             StandbySource::Service(id) => id,
             StandbySource::Invitation(text) => {
                 let invitation = parse_invitation(text)?;
+                self.pairing().check_unused(&invitation)?;
                 let memory_mib = invitation.memory_mib;
                 let plans = services.catalog.plans.iter();
                 let plan = plans
@@ -200,13 +201,15 @@ impl Operations {
     }
 
     /// Makes a standby the source. With `force`, the old source is not asked, and the writes that
-    /// have not arrived are left behind. A source is left as it is.
+    /// have not arrived are left behind. A source is left as it is, except that `force` ends the
+    /// suspension of its writes.
     ///
     /// # Errors
     /// Fails if the service has no primary or, without `force`, cannot catch up with its source.
     pub async fn promote_standby(&self, id: &str, force: bool) -> Result<(), Error> {
         let pair = self.authorize_pair_change(id)?;
-        if pair.is_restored {
+        let status = self.console.services.pairs.observed(id).status;
+        if pair.is_restored && status.is_none_or(|status| !status.is_suspended) {
             return Err(Error::Conflict(RESTORED.into()));
         }
 
@@ -220,6 +223,9 @@ impl Operations {
         };
         if before.role == "standby" {
             self.note_promotion(id, force, &before);
+        } else if before.is_suspended {
+            let text = "writes resumed without an answer from the other region";
+            self.note(Some(id), STANDBY, text);
         }
 
         // The reply should show the new roles. If these steps fail, the reconcilers repeat them.
@@ -243,8 +249,8 @@ impl Operations {
             };
             text = format!(
                 "forced promotion: the service has the source's writes {extent} are left behind. \
-                 The old source accepts writes until it reaches this service; keep clients away \
-                 from it"
+                 An old source that is still running accepts writes until it reaches this \
+                 service; keep clients away from it"
             );
         }
 
@@ -351,17 +357,28 @@ impl Operations {
         )))
     }
 
-    /// Fails if the service is a standby with a source on this console that outgrows `plan`.
+    /// Fails if `plan` would leave a standby with less memory than its source, and this console
+    /// runs both.
     pub(super) fn check_standby_plan(&self, service: &Service, plan: &Plan) -> Result<(), Error> {
-        let pair = self.console.services.pairs.get(&service.id)?;
-        let standby = pair.filter(|pair| pair.role == PairRole::Standby);
-        match standby.and_then(|pair| pair.peer_service) {
-            Some(source) if plan.memory_mib < service.memory_mib => {
-                let source = self.console.store.service(&source)?;
-                check_plan_holds(plan, source.map_or(0, |source| source.memory_mib.into()))
-            }
-            _ => Ok(()),
+        let pairs = &self.console.services.pairs;
+        let peer = pairs.get(&service.id)?.and_then(|pair| pair.peer_service);
+        let peer = peer.map(|id| self.console.store.service(&id)).transpose()?;
+        let Some(peer) = peer.flatten() else {
+            return Ok(());
+        };
+
+        if pairs.is_standby(&service.id)? && plan.memory_mib < service.memory_mib {
+            return check_plan_holds(plan, peer.memory_mib.into());
         }
+        let outgrows = plan.memory_mib > service.memory_mib.max(peer.memory_mib);
+        if outgrows && pairs.is_standby(&peer.id)? && !pairs.is_standby(&service.id)? {
+            return Err(Error::Conflict(format!(
+                "plan {} has {} MiB of memory, but the standby {} has only {} MiB, and would stop \
+                 following; change the standby's plan first",
+                plan.id, plan.memory_mib, peer.name, peer.memory_mib
+            )));
+        }
+        Ok(())
     }
 
     /// The service on this console that was promoted in place of the source with this `pair`.

@@ -13,6 +13,7 @@ use pontoon_console_provisioning::Error;
 use pontoon_console_provisioning::catalog::{Plan, Runtime};
 use pontoon_console_provisioning::names::checked_name;
 use pontoon_console_provisioning::restore_target::RestoreChoice;
+use pontoon_console_service_state::jobs::JobKind;
 use pontoon_control::model::{
     Change, DesiredState, Overview, Power, RecoveryOption, Service, Window,
 };
@@ -74,7 +75,7 @@ impl Operations {
             self.set_window(id, window)?;
         }
         if let Some(hour) = change.backup_hour {
-            self.set_backup_hour(id, hour)?;
+            self.set_backup_hour(id, Some(hour))?;
         }
         if let Some(upgrade) = &change.upgrade {
             self.upgrade(id, &upgrade.release, upgrade.now)?;
@@ -134,6 +135,8 @@ impl Operations {
             is_held |= self.console.backups.hold_history(&shard, new)?;
         }
         self.console.store.set_plan(id, plan, new.memory_mib)?;
+        let title = format!("Change to the plan {}", new.name);
+        self.start_job(id, JobKind::PlanChange, &title);
 
         let mut text = format!(
             "plan changed from {} to {plan} ({} MiB per node)",
@@ -216,6 +219,8 @@ impl Operations {
             remote.confirm_restore()?;
         }
         self.console.store.set_restore(id, &target)?;
+        let title = format!("Recovery from {}", chosen.text());
+        self.start_job(id, JobKind::Restore, &title);
 
         let others = options
             .iter()
@@ -256,6 +261,8 @@ impl Operations {
         let text = if is_current {
             format!("scheduled upgrade to {} canceled", service.next_release)
         } else if now {
+            let title = format!("Upgrade to release {release}");
+            self.start_job(id, JobKind::Upgrade, &title);
             format!("upgrade from {} to {release} requested", service.release)
         } else {
             let window = service.window.text();
@@ -313,16 +320,20 @@ impl Operations {
         Ok(())
     }
 
-    /// Sets the hour (UTC) of a service's daily full backup.
+    /// Sets the hour (UTC) of a service's daily full backup. Without an hour, each full backup is
+    /// taken 24 hours after the previous one.
     ///
     /// # Errors
     /// Fails if the hour is not between 0 and 23.
-    pub fn set_backup_hour(&self, id: &str, hour: u8) -> Result<(), Error> {
+    pub fn set_backup_hour(&self, id: &str, hour: Option<u8>) -> Result<(), Error> {
         let service = self.authorize_change(id)?;
-        checked_hour(hour)?;
-        if service.backup_hour != Some(hour) {
+        hour.into_iter().try_for_each(checked_hour)?;
+        if service.backup_hour != hour {
             self.console.store.set_backup_hour(id, hour)?;
-            let text = format!("daily full backup scheduled for {hour:02}:00 UTC");
+            let text = match hour {
+                Some(hour) => format!("daily full backup scheduled for {hour:02}:00 UTC"),
+                None => "daily full backup scheduled for 24 hours after the previous one".into(),
+            };
             self.note_change(id, "backup", &text);
         }
         Ok(())

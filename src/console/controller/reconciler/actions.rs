@@ -8,6 +8,8 @@ use pontoon_admin_client::Topology;
 use pontoon_console_backups::GRACE_MS;
 use pontoon_console_provisioning::now_ms;
 use pontoon_console_provisioning::provider::{Deployment, Provider};
+use pontoon_console_service_state::jobs::{JobKind, JobState};
+use pontoon_control::model::RecoveryOption;
 use pontoon_control::planner::{Action, ServiceStatus};
 use pontoon_control::shards::service_of;
 
@@ -119,8 +121,10 @@ impl Reconciler {
             Err(error) => tracing::warn!(%error, id, "cannot reply LOADING during the restore"),
         }
 
+        let cluster = self.context.services.cluster_of(id);
         let restored = self.stop_shards_and_restore().await;
         let forgotten = self.forget_removed_shards().await;
+        self.record_outcome(&restored, cluster);
         // Clear the request even after a failure, so that the service restarts with its old data.
         self.context.store.end_restore(id, &self.service.restore)?;
         let resumed = forgotten.and_then(|()| self.launcher.resume_resharding(service_of(id)));
@@ -129,6 +133,38 @@ impl Reconciler {
         }
         self.note("restore", restored?);
         resumed
+    }
+
+    /// Ends the restore's job while the request is still stored, so that a console that is killed
+    /// in between leaves no job running. The service had the cluster `before`.
+    fn record_outcome(&self, restored: &anyhow::Result<String>, before: Option<String>) {
+        let id = &self.service.id;
+        let is_unchanged = self.context.services.cluster_of(id) == before;
+        let warnings = match RecoveryOption::disk_of(&self.service.restore) {
+            Some(_) => Vec::new(),
+            None => self.context.backups.restore_warnings(id),
+        };
+
+        let (state, text) = match restored {
+            Ok(summary) if warnings.is_empty() => (JobState::Finished, summary.clone()),
+            Ok(summary) => {
+                let text = format!("{summary}; {}", warnings.join("; "));
+                (JobState::FinishedWithWarnings, text)
+            }
+            Err(error) if is_unchanged => {
+                let text = format!("the data was not replaced: {error:#}");
+                (JobState::Failed, text)
+            }
+            Err(error) => (JobState::Failed, format!("{error:#}")),
+        };
+        let jobs = &self.context.services.jobs;
+        jobs.end(id, JobKind::Restore, state, &text);
+
+        if !is_unchanged {
+            // The next verification is that of the new timeline's backup.
+            let text = "the backup was taken, but a restore has interrupted its verification";
+            jobs.end_if_running(id, &JobKind::Verification, JobState::Stopped, text);
+        }
     }
 
     async fn stop_shards_and_restore(&self) -> anyhow::Result<String> {

@@ -218,10 +218,12 @@ impl Reconciler {
             }
         };
 
-        if last
-            .replace(settled.clone())
-            .is_some_and(|last| last != settled)
-        {
+        let previous = last.replace(settled.clone());
+        if let Some(previous) = previous.filter(|previous| *previous != settled) {
+            // A rotation can be over before any pass has seen it in progress.
+            if previous.0 == settled.0 {
+                self.context.start_key_rotation(id);
+            }
             self.note(ENCRYPTION, format!("all disks are now {status}"));
         }
     }

@@ -18,6 +18,8 @@ use pontoon_control::model::Role;
 
 /// The maximum number of group mappings.
 const MAPPINGS_MAX: usize = 10_000;
+/// The longest time for which API tokens may outlast the provider's confirmation of their owner.
+const UNCONFIRMED_HOURS_MAX: u32 = 87_600;
 
 /// The contents of the file. `docs/deploy/sso.md` describes the keys.
 #[derive(Debug, Clone, Deserialize)]
@@ -37,6 +39,8 @@ pub struct Config {
     pub name_claim: String,
     #[serde(deserialize_with = "trimmed")]
     pub groups_claim: String,
+    pub offline_access: bool,
+    pub unconfirmed_token_hours: u32,
     #[serde(rename = "mapping")]
     pub mappings: Vec<GroupMapping>,
     /// The file's directory, against which relative paths are resolved.
@@ -70,6 +74,8 @@ impl Default for Config {
             scopes: vec!["profile".into(), "email".into()],
             name_claim: "preferred_username".into(),
             groups_claim: "groups".into(),
+            offline_access: true,
+            unconfirmed_token_hours: 12,
             mappings: Vec::new(),
             dir: PathBuf::new(),
         }
@@ -103,6 +109,10 @@ impl Config {
             (1..=MAPPINGS_MAX).contains(&config.mappings.len()),
             "the file needs 1 to {MAPPINGS_MAX} [[mapping]] tables, each with a group, an \
              organization and a role"
+        );
+        ensure!(
+            (1..=UNCONFIRMED_HOURS_MAX).contains(&config.unconfirmed_token_hours),
+            "unconfirmed_token_hours must be 1 to {UNCONFIRMED_HOURS_MAX}"
         );
         check_issuer(&config.issuer)?;
 

@@ -51,6 +51,18 @@ pub enum Refusal {
 }
 
 impl Refusal {
+    /// Whether this answer to a refresh withdraws the user's access, as opposed to a failure of the
+    /// provider or a mistake in the console's configuration.
+    pub(crate) fn ends_access(&self) -> bool {
+        match self {
+            Refusal::Denied(code) => {
+                ["invalid_grant", "access_denied", "interaction_required"].contains(&code.as_str())
+            }
+            Refusal::Groups(_) => true,
+            _ => false,
+        }
+    }
+
     /// The refusal for an OAuth error code, such as `access_denied`.
     pub fn denied(code: &str) -> Refusal {
         let is_code = (1..=ERROR_CODE_LEN_MAX).contains(&code.len())
@@ -60,7 +72,7 @@ impl Refusal {
     }
 
     /// The text for the event log, which may name internal hosts.
-    pub(super) fn with_cause(&self) -> String {
+    pub(crate) fn with_cause(&self) -> String {
         let Refusal::Provider(cause) = self else {
             return self.to_string();
         };

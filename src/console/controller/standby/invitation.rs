@@ -6,8 +6,11 @@ use std::time::Duration;
 
 use anyhow::{Context, bail};
 
+use pontoon_console_provisioning::Error;
+use pontoon_control::model::DesiredState;
 use pontoon_net::outbound::{Policy, Refusal};
-use pontoon_supervisor::region::Invitation;
+use pontoon_net::region_link::End;
+use pontoon_supervisor::region::{self, Invitation};
 
 use super::{Pairing, parse_invitation};
 
@@ -43,6 +46,33 @@ pub(super) fn is_internal(endpoint: &str) -> bool {
 }
 
 impl Pairing<'_> {
+    /// Fails if a service of this console shows that `invitation` has been used. Otherwise, the
+    /// source refuses the copy of a second standby.
+    pub(crate) fn check_unused(&self, invitation: &Invitation) -> Result<(), Error> {
+        let pairs = &self.services.pairs;
+        for service in self.services.store.services()? {
+            let id = &service.id;
+            let pair = pairs.get(id)?;
+            let Some(pair) = pair.filter(|_| service.wanted != DesiredState::Gone) else {
+                continue;
+            };
+
+            let link = match pairs.invitation(id)? {
+                Some(text) => parse_invitation(&text).ok().map(|own| own.link.clone()),
+                None => self.dir(id).ok().and_then(|dir| region::link(&dir).ok()?),
+            };
+            let link = link.filter(|link| link.id == invitation.link.id);
+            if link.is_some_and(|link| link.end == End::Second || pair.generation > 0) {
+                return Err(Error::Conflict(
+                    "the invitation has been used, and serves only one standby; to replace that \
+                     standby, detach the source, and create a new invitation"
+                        .into(),
+                ));
+            }
+        }
+        Ok(())
+    }
+
     /// The invitation for the new standby `id`. A source on this console creates one.
     pub(crate) async fn invitation_for(&self, id: &str) -> anyhow::Result<Invitation> {
         let pairs = &self.services.pairs;

@@ -13,8 +13,9 @@ use pontoon_console_provisioning::now_ms;
 use pontoon_console_provisioning::provider::ShardPorts;
 use pontoon_console_service_state::pairs::{Observed, Pair, PairRole, Unreplicated};
 use pontoon_control::model::DesiredState;
+use pontoon_control::pair::STANDBY_SMALLER;
 use pontoon_reconciler::needs_user;
-use pontoon_supervisor::region::{PROGRESS_FILE, resync};
+use pontoon_supervisor::region::{PROGRESS_FILE, STARTING_COPY, resync};
 
 use super::Pairing;
 use crate::advice::WORDING;
@@ -29,6 +30,8 @@ pub const RESTORED: &str = "this service was restored, so it accepts writes and 
     linked to the other region; resync the service whose data is to be replaced, or detach this one";
 /// How the problem of a paired service that has no primary starts.
 pub const NO_PRIMARY: &str = "the service has no primary";
+/// The words with which the nodes report that a source has suspended its writes.
+pub const SUSPENDED: &str = "this source refuses writes";
 const PASSWORD_OUTDATED: &str = "the source has revoked the password in this standby's URI; use \
     the source's password, and give it to this console with PUT /api/v1/services/ID/standby/password";
 const SUPERVISOR_OUTDATED: &str = "the service has been running since before the console's upgrade, \
@@ -70,7 +73,7 @@ pub struct StandbyStatus {
 
 /// Returns the problem that lasts until a user acts, if there is one.
 fn lasting_problem(pair: &Pair, observed: &Observed, progress: Option<&str>) -> Option<String> {
-    if pair.is_restored {
+    if pair.is_restored && observed.status.as_ref().is_none_or(|s| !s.is_suspended) {
         return Some(RESTORED.into());
     }
     if let Some(failure) = progress.filter(|text| text.starts_with(COPY_FAILED)) {
@@ -96,6 +99,12 @@ fn password_problem(pair: &Pair, observed: &Observed) -> Option<String> {
 fn encryption_warning(observed: &Observed) -> Option<String> {
     let status = observed.status.as_ref()?;
     status.is_standby_unencrypted.then(|| UNENCRYPTED.into())
+}
+
+fn memory_warning(observed: &Observed) -> Option<String> {
+    let status = observed.status.as_ref()?;
+    let is_smaller = status.is_standby_smaller;
+    is_smaller.then(|| WORDING.explain(STANDBY_SMALLER))
 }
 
 impl Pairing<'_> {
@@ -126,11 +135,14 @@ impl Pairing<'_> {
         let is_new = pair.generation == 0;
         let dir = self.dir(id).ok();
         let is_rebuilding = dir.as_deref().is_some_and(resync::is_running);
+        let progress = self.copy_progress(id);
+        let is_restarting = progress.as_deref() == Some(STARTING_COPY);
         let wants_copy = pair.needs_copy
+            || is_restarting
             || is_rebuilding
             || lacks_shards(&observed)
             || is_new && pair.role == PairRole::Standby;
-        let progress = self.copy_progress(id).filter(|_| wants_copy && is_on);
+        let progress = progress.filter(|_| wants_copy && is_on);
 
         let current = observed.status.as_ref();
         let current = current.filter(|_| observed.is_current && is_on);
@@ -142,11 +154,12 @@ impl Pairing<'_> {
         let problem = match current {
             _ if !is_on => Some("the service is not powered on".into()),
             _ if is_new => observed.start_error.clone(),
+            None if is_restarting => None,
             None => Some(match dir.as_deref().and_then(resync::failure) {
                 Some(failure) => {
                     format!("{NO_PRIMARY}; last resync: {}", WORDING.explain(&failure))
                 }
-                None if is_rebuilding || pair.role == PairRole::Source => NO_PRIMARY.into(),
+                None if wants_copy || pair.role == PairRole::Source => NO_PRIMARY.into(),
                 None => format!("{NO_PRIMARY}; if its disks or their key are lost, resync it"),
             }),
             Some(_) if link_up => lasting.or_else(|| password_problem(&pair, &observed)),
@@ -170,7 +183,7 @@ impl Pairing<'_> {
             lag_bytes: measured.map(|status| status.lag_bytes),
             current_at: measured.map(|status| stamp(status.current_ms)),
             problem,
-            warning: encryption_warning(&observed),
+            warning: encryption_warning(&observed).or_else(|| memory_warning(&observed)),
             copy,
             unreplicated: unreplicated.filter(|data| now_ms() < data.kept_until_ms),
         }))
@@ -178,7 +191,7 @@ impl Pairing<'_> {
 
     /// The alert conditions of the service `id`, by their pseudo node IDs. Without a primary, the
     /// last ones remain.
-    pub(crate) fn conditions(&self, id: &str) -> anyhow::Result<[Conditions; 4]> {
+    pub(crate) fn conditions(&self, id: &str) -> anyhow::Result<[Conditions; 5]> {
         let pairs = &self.services.pairs;
         let observed = pairs.observed(id);
         let pair = pairs.get(id)?.filter(|pair| pair.generation > 0);
@@ -196,6 +209,7 @@ impl Pairing<'_> {
         let is_standby = pair.as_ref().is_some_and(|p| p.role == PairRole::Standby);
         let is_unintended = is_standby && self.services.encryptions.requested(id)?.is_none();
         let unencrypted = encryption_warning(&observed).filter(|_| is_unintended);
+        let smaller = memory_warning(&observed);
 
         let status = observed.status.filter(|_| pair.is_some());
         let late = status.filter(|s| s.lag_ms > LAG_MAX_MS && !s.needs_copy && stopped.is_none());
@@ -220,6 +234,7 @@ impl Pairing<'_> {
             condition(alerts::REGION_STOPPED, stopped),
             condition(alerts::REGION_PASSWORD, password),
             condition(alerts::REGION_UNENCRYPTED, unencrypted),
+            condition(alerts::REGION_SMALLER, smaller),
         ])
     }
 }

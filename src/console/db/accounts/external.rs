@@ -7,7 +7,7 @@
 
 use std::collections::BTreeMap;
 
-use rusqlite::{Connection, OptionalExtension, Row};
+use rusqlite::{Connection, OptionalExtension, Row, params};
 use serde::Serialize;
 use utoipa::ToSchema;
 
@@ -41,6 +41,14 @@ pub struct MemberRestriction {
     pub name: String,
     /// The highest role that a sign-in can grant; null if the member was removed.
     pub max_role: Option<Role>,
+}
+
+/// An account about which the identity provider can be asked without the user.
+#[derive(PartialEq, Eq)]
+pub struct RefreshableAccount {
+    pub name: String,
+    pub subject: String,
+    pub refresh_token: String,
 }
 
 /// The result of applying a provider's grants to an account.
@@ -85,6 +93,59 @@ impl Store {
             }
             Ok(Ok(account))
         })
+    }
+
+    /// Records that the provider vouches for the account `name` until `until_ms`.
+    pub fn confirm_account(&self, name: &str, until_ms: i64) -> anyhow::Result<()> {
+        let sql = "UPDATE accounts SET confirmed_until_ms = ? WHERE name = ?";
+        self.execute(sql, params![until_ms, name])
+    }
+
+    /// Stores the token with which the provider is next asked about the account `name`.
+    pub fn set_refresh_token(&self, name: &str, token: &str) -> anyhow::Result<()> {
+        let sql = "UPDATE accounts SET refresh_token = ? WHERE name = ?";
+        self.execute(sql, params![self.encrypt(token)?, name])
+    }
+
+    /// Ends an account's sessions, and refuses its tokens until its next sign-in.
+    pub fn suspend_account(&self, name: &str) -> anyhow::Result<()> {
+        let mut db = self.writer.lock();
+        let tx = db.transaction()?;
+        let sql = "UPDATE accounts SET confirmed_until_ms = 0, refresh_token = NULL WHERE name = ?";
+        tx.execute(sql, [name])?;
+        tx.execute("DELETE FROM sessions WHERE member = ?", [name])?;
+        Ok(tx.commit()?)
+    }
+
+    /// The accounts of `issuer` that have a refresh token, and a valid session or API token. With
+    /// `only`, just the account of that name.
+    pub fn refreshable_accounts(
+        &self,
+        issuer: &str,
+        only: Option<&str>,
+        now_ms: i64,
+    ) -> anyhow::Result<Vec<RefreshableAccount>> {
+        let sql = "SELECT name, subject, refresh_token FROM accounts
+            WHERE issuer = ?1 AND (?2 IS NULL OR name = ?2) AND refresh_token IS NOT NULL
+            AND name IN (
+                SELECT member FROM sessions WHERE expires_ms > ?3 UNION
+                SELECT owner FROM tokens WHERE expires_ms IS NULL OR expires_ms > ?3
+            )";
+        let values = params![issuer, only, now_ms];
+        let rows: Vec<(String, String, String)> =
+            select(&self.reader.lock(), sql, values, |row| row.try_into())?;
+
+        let mut accounts = Vec::new();
+        for (name, subject, stored) in rows {
+            if let Some(refresh_token) = self.decrypt(&stored)? {
+                accounts.push(RefreshableAccount {
+                    name,
+                    subject,
+                    refresh_token,
+                });
+            }
+        }
+        Ok(accounts)
     }
 
     /// An organization's restrictions, sorted by name.

@@ -3,26 +3,26 @@
 //! Invariants:
 //! - An administrator cannot remove or demote an organization's last administrator.
 //! - The transaction that reduces a member's access also ends their sessions, cancels the
-//!   invitations that they issued and, if requested, revokes their tokens.
+//!   invitations that they issued and revokes their tokens. A demoted member may keep them.
 
 use rusqlite::{Connection, params};
 
 use pontoon_control::model::Role;
 
-use super::tokens::{TokenOutcome, TokenPolicy, apply_policy};
+use super::tokens::{TokenOutcome, TokenPolicy, apply_policy, owned_by};
 use super::{ChangeResult, denied, is_external, role_in};
 use crate::store::Store;
 
 impl Store {
-    /// Sets a member's role. A demotion ends their sessions, and their tokens remain valid.
+    /// Sets a member's role. A demotion ends their sessions and revokes their tokens.
     pub fn set_role(&self, org: &str, name: &str, role: Role) -> ChangeResult {
-        let changed = self.set_access(org, name, Some(role), TokenPolicy::Keep)?;
+        let changed = self.set_access(org, name, Some(role), TokenPolicy::Revoke)?;
         Ok(changed.map(drop))
     }
 
-    /// Removes a member and their sessions. Tokens that they created remain valid.
+    /// Removes a member with their sessions and tokens.
     pub fn remove_member(&self, org: &str, name: &str) -> ChangeResult {
-        let removed = self.set_access(org, name, None, TokenPolicy::Keep)?;
+        let removed = self.set_access(org, name, None, TokenPolicy::Revoke)?;
         Ok(removed.map(drop))
     }
 
@@ -47,6 +47,14 @@ impl Store {
             if before == Some(Role::Admin) && !db.prepare(sql)?.exists([org, name])? {
                 return denied(format!(
                     "{name} is the only administrator; add another administrator first"
+                ));
+            }
+
+            let wants_tokens = role.is_none() && policy == TokenPolicy::Keep;
+            if wants_tokens && !owned_by(db, org, name)?.is_empty() {
+                return denied(format!(
+                    "{name} cannot keep API tokens after a removal; replace those that are still \
+                     needed, and remove the member without keeping them"
                 ));
             }
 
@@ -80,7 +88,7 @@ pub(super) fn change_membership(
             "DELETE FROM invitations WHERE org = ? AND owner = ?",
             [org, name],
         )?;
-        apply_policy(db, org, name, policy)?
+        apply_policy(db, org, name, role, policy)?
     } else {
         TokenOutcome::default()
     };
@@ -96,8 +104,6 @@ pub(super) fn change_membership(
 
 fn delete_membership(db: &Connection, org: &str, name: &str) -> rusqlite::Result<()> {
     let sql = "DELETE FROM memberships WHERE org = ? AND name = ?";
-    db.execute(sql, [org, name])?;
-    let sql = "UPDATE tokens SET owner_removed = 1 WHERE org = ? AND owner = ?";
     db.execute(sql, [org, name])?;
 
     let sql = "DELETE FROM accounts WHERE name = ?1 AND password IS NOT NULL

@@ -4,7 +4,7 @@ use pontoon_control::model::Token;
 
 use super::*;
 use crate::accounts::invitations::Invitation;
-use crate::accounts::tokens::Credential;
+use crate::accounts::tokens::{Credential, TokenPolicy};
 
 fn store() -> (tempfile::TempDir, Store) {
     let dir = tempfile::tempdir().unwrap();
@@ -94,9 +94,36 @@ fn sessions_of_a_member_are_bounded_and_the_oldest_goes() {
     assert!(store.session("1", 9).unwrap().is_some());
 }
 
+fn store_with_admins() -> (tempfile::TempDir, Store) {
+    let (dir, store) = store();
+    for name in ["ada", "bob"] {
+        let added = store.add_member("main", &member(name, Role::Admin), "hash", 0);
+        added.unwrap().unwrap();
+    }
+    (dir, store)
+}
+
+#[test]
+fn a_token_has_no_more_rights_than_its_owner() {
+    let (_dir, store) = store_with_admins();
+    let added = store.add_token("main", &admin_token("t-1"), "h", 0);
+    added.unwrap().unwrap();
+    let keep = |role| store.set_access("main", "ada", role, TokenPolicy::Keep);
+
+    keep(Some(Role::Viewer)).unwrap().unwrap();
+    assert_eq!(store.token("h", 0).unwrap().unwrap().role, Role::Viewer);
+    let parent = Credential::Token("t-1".into());
+    let added = store.add_token_with(&parent, "main", &admin_token("t-2"), "i", 0);
+    assert!(added.unwrap().is_err());
+
+    assert!(keep(None).unwrap().is_err());
+    store.remove_member("main", "ada").unwrap().unwrap();
+    assert_eq!(store.token("h", 0).unwrap(), None);
+}
+
 #[test]
 fn tokens_have_a_role_and_expire() {
-    let (_dir, store) = store();
+    let (_dir, store) = store_with_admins();
     let token = Token {
         id: "t-1".into(),
         name: "build".into(),
@@ -126,7 +153,7 @@ fn admin_token(id: &str) -> Token {
 
 #[test]
 fn recording_the_last_use_is_throttled_and_never_fails_a_request() {
-    let (_dir, store) = store();
+    let (_dir, store) = store_with_admins();
     store
         .add_token("main", &admin_token("t-1"), "h", 0)
         .unwrap()

@@ -3,7 +3,10 @@
 //! Invariants:
 //! - A token that is created with another token has the same owner.
 //! - The console's token file belongs to no member, so removing a member never revokes it.
-//! - A token whose owner was removed never passes to a later member of the same name.
+//! - A token never has a higher role than its owner has now. It is refused if its owner was
+//!   removed, even if a later member has the same name.
+//! - The token of a single sign-on account is refused unless the provider has recently confirmed
+//!   the account.
 
 use std::time::Duration;
 
@@ -13,9 +16,9 @@ use utoipa::ToSchema;
 
 use pontoon_common::background;
 use pontoon_console_provisioning::limits;
-use pontoon_control::model::{Principal, Token};
+use pontoon_control::model::{Principal, Role, Token};
 
-use super::{ChangeResult, denied, has_session, read_principal, role, role_in};
+use super::{ChangeResult, denied, has_session, role, role_in};
 use crate::store::Store;
 
 /// The minimum time between two writes of a token's last use, each of which syncs the disk.
@@ -24,6 +27,13 @@ const LAST_USE_INTERVAL_MS: i64 = 60_000;
 const LAST_USE_LOCK_TIMEOUT: Duration = Duration::from_millis(250);
 /// The error for a request whose session or token was revoked after it had been authenticated.
 pub(super) const ACCESS_ENDED: &str = "your session or API token is no longer valid";
+
+/// Selects tokens with the current access of their owners, as [`read_token`] needs them.
+const SELECT_TOKENS: &str = "SELECT t.*, m.role AS owner_role,
+        IIF(a.issuer IS NULL, NULL, a.confirmed_until_ms) AS confirmed_until_ms
+    FROM tokens t
+    LEFT JOIN memberships m ON m.name = t.owner AND m.org = t.org AND NOT t.owner_removed
+    LEFT JOIN accounts a ON a.name = m.name";
 
 /// What a caller authenticated with.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -46,8 +56,11 @@ pub struct DetailedToken {
     /// The member who created the token, directly or through other tokens; null for the console's
     /// token file and the tokens created with it.
     pub owner: Option<String>,
-    /// Whether the owner has been removed from the organization.
+    /// Whether the owner has been removed from the organization, so that the token is refused.
     pub owner_removed: bool,
+    /// If the owner uses single sign-on, the time in Unix milliseconds from which the token is
+    /// refused, unless the identity provider confirms the owner again.
+    pub confirmed_until_ms: Option<i64>,
     /// Whether this is the token in the console's directory.
     pub token_file: bool,
     /// Creation time, in Unix milliseconds.
@@ -57,13 +70,18 @@ pub struct DetailedToken {
 }
 
 impl DetailedToken {
+    /// Whether the token is refused until its owner signs in with the identity provider again.
+    pub fn needs_sign_in(&self, now_ms: i64) -> bool {
+        self.confirmed_until_ms.is_some_and(|until| until <= now_ms)
+    }
+
     /// Whether the current member `name` is responsible for the token.
     pub fn belongs_to(&self, name: &str) -> bool {
         !self.owner_removed && self.owner.as_deref() == Some(name)
     }
 }
 
-/// What to do with the tokens of a member who is removed or demoted.
+/// What to do with the tokens of a member who is demoted. A removed member can keep none.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum TokenPolicy {
     Keep,
@@ -85,7 +103,7 @@ impl TokenPolicy {
 pub struct TokenOutcome {
     /// The member's tokens that were revoked.
     pub revoked_tokens: Vec<Token>,
-    /// The member's tokens that were kept, with their roles unchanged.
+    /// The member's tokens that were kept, with at most the member's new role.
     pub remaining_tokens: Vec<Token>,
 }
 
@@ -236,16 +254,26 @@ impl Store {
         now_ms: i64,
     ) -> rusqlite::Result<Option<(Principal, DetailedToken)>> {
         let db = self.reader.lock();
-        let sql = "SELECT * FROM tokens WHERE hash = ? AND (expires_ms IS NULL OR expires_ms > ?)";
-        let found = db.query_row(sql, params![hash, now_ms], |row| {
-            Ok((read_principal(row)?, read_token(row)?))
+        let sql = format!(
+            "{SELECT_TOKENS} WHERE t.hash = ? AND (t.expires_ms IS NULL OR t.expires_ms > ?)"
+        );
+        let found = db.query_row(&sql, params![hash, now_ms], |row| {
+            let found = read_token(row)?;
+            let who = Principal {
+                name: found.token.name.clone(),
+                org: row.get("org")?,
+                role: found.token.role,
+            };
+            Ok((who, found))
         });
-        found.optional()
+        let found = found.optional()?;
+        Ok(found.filter(|(_, token)| !token.owner_removed && !token.needs_sign_in(now_ms)))
     }
 }
 
-/// Finds the member responsible for a request by `caller`. Returns `None` if the credential has
-/// been revoked, so that a request that races with a removal leaves no access behind.
+/// Finds the member responsible for a request by `caller`. Returns `None` if the credential is
+/// no longer an administrator's, so that a request that races with a removal leaves no access
+/// behind.
 pub(super) fn owner_of(
     db: &Connection,
     credential: &Credential,
@@ -263,53 +291,71 @@ pub(super) fn owner_of(
             is_removed: false,
         })),
         Credential::Token(id) => {
-            let parent = db.query_row("SELECT * FROM tokens WHERE id = ?", [id], read_token);
-            Ok(parent.optional()?.map(|parent| Owner {
+            let sql = format!("{SELECT_TOKENS} WHERE t.id = ?");
+            let parent = db.query_row(&sql, [id], read_token).optional()?;
+            let parent = parent.filter(|p| !p.owner_removed && p.token.role == Role::Admin);
+            Ok(parent.map(|parent| Owner {
                 name: parent.owner,
-                is_removed: parent.owner_removed,
+                is_removed: false,
             }))
         }
     }
 }
 
-/// Revokes or keeps the tokens that the member `name` owns in `org`.
+/// The tokens that the member `name` owns in `org`.
+pub(super) fn owned_by(db: &Connection, org: &str, name: &str) -> rusqlite::Result<Vec<Token>> {
+    let all = list_tokens(db, org)?.into_iter();
+    let owned = all.filter(|detailed| detailed.belongs_to(name));
+    Ok(owned.map(|detailed| detailed.token).collect())
+}
+
+/// Revokes or keeps the tokens of the member `name`, whose role in `org` is about to be `role`.
 pub(super) fn apply_policy(
     db: &Connection,
     org: &str,
     name: &str,
+    role: Option<Role>,
     policy: TokenPolicy,
 ) -> rusqlite::Result<TokenOutcome> {
     let mut outcome = TokenOutcome::default();
-    for owned in list_tokens(db, org)?
-        .into_iter()
-        .filter(|t| t.belongs_to(name))
-    {
-        if policy == TokenPolicy::Revoke {
-            db.execute("DELETE FROM tokens WHERE id = ?", [&owned.token.id])?;
-            outcome.revoked_tokens.push(owned.token);
+    for mut token in owned_by(db, org, name)? {
+        if let Some(role) = role.filter(|_| policy == TokenPolicy::Keep) {
+            token.role = token.role.min(role);
+            outcome.remaining_tokens.push(token);
         } else {
-            outcome.remaining_tokens.push(owned.token);
+            db.execute("DELETE FROM tokens WHERE id = ?", [&token.id])?;
+            outcome.revoked_tokens.push(token);
         }
     }
     Ok(outcome)
 }
 
 fn list_tokens(db: &Connection, org: &str) -> rusqlite::Result<Vec<DetailedToken>> {
-    let mut query = db.prepare("SELECT * FROM tokens WHERE org = ? ORDER BY created_ms, id")?;
+    let sql = format!("{SELECT_TOKENS} WHERE t.org = ? ORDER BY t.created_ms, t.id");
+    let mut query = db.prepare(&sql)?;
     query.query_map([org], read_token)?.collect()
 }
 
 fn read_token(row: &Row<'_>) -> rusqlite::Result<DetailedToken> {
+    let owner: Option<String> = row.get("owner")?;
+    let is_member = row.get::<_, Option<String>>("owner_role")?.is_some();
+    let role_max = if is_member {
+        role(row, "owner_role")?
+    } else {
+        Role::Admin
+    };
+
     Ok(DetailedToken {
         token: Token {
             id: row.get("id")?,
             name: row.get("name")?,
-            role: role(row, "role")?,
+            role: role(row, "role")?.min(role_max),
             by: row.get("by")?,
             expires_ms: row.get("expires_ms")?,
         },
-        owner: row.get("owner")?,
-        owner_removed: row.get("owner_removed")?,
+        owner_removed: owner.is_some() && !is_member,
+        owner,
+        confirmed_until_ms: row.get("confirmed_until_ms")?,
         token_file: row.get("token_file")?,
         created_ms: row.get("created_ms")?,
         last_used_ms: row.get("last_used_ms")?,

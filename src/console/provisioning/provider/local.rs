@@ -237,6 +237,9 @@ impl Sharding for Local {
                 "restore".into(),
                 "--output=json".into(),
                 format!("--in-place={}", self.service_dir(id).display()),
+                // The console archives the old nodes' disks itself, unless `args` overrides this.
+                "--archive-only".into(),
+                "--allow-unencrypted".into(),
             ];
             command.extend_from_slice(args);
             restore_points(&watched(&command, stalled).await?)

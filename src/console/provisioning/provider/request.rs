@@ -82,6 +82,9 @@ impl ForkOptions {
         let mut args = vec![
             "--plan=startup".into(),
             "--new-password".into(),
+            // The console has checked the restore point, and decides on the encryption itself.
+            "--archive-only".into(),
+            "--allow-unencrypted".into(),
             format!("--memory={}", self.memory_mib),
         ];
         args.extend(

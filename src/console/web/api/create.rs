@@ -160,8 +160,8 @@ struct NewService {
     #[serde(default)]
     deletion_protection: bool,
     /// Encrypts the nodes' disks with the console's `--disk-key`, or a Kubernetes region's key. A
-    /// standby follows its source by default, if the console has a key. `false` confirms that the
-    /// standby of an encrypted source is to be unencrypted.
+    /// standby follows its source by default, and is refused if that needs a key which is missing.
+    /// `false` confirms that the standby of an encrypted source is to be unencrypted.
     encrypted_disks: Option<bool>,
     /// Makes the service a standby region of the service with this ID.
     standby_of: Option<String>,

@@ -10,6 +10,7 @@ use pontoon_console_provisioning::now_ms;
 
 use super::point::utc;
 use crate::layout::{self, bytes, plural, time};
+use crate::wording::reworded;
 
 /// The maximum number of full backups shown. The API lists all of them.
 const BACKUPS_SHOWN_MAX: usize = 100;
@@ -144,7 +145,7 @@ pub(super) fn table(backups: &[FullBackup]) -> Markup {
                     td {
                         span.badge.(class) { (label) }
                         @if let Some(ms) = backup.verified_ms { " " span.hint.wide { (time(ms)) } }
-                        @if let Some(error) = &backup.error { p.problem { (error) } }
+                        @if let Some(error) = &backup.error { p.problem { (reworded(error)) } }
                     }
                 }
             }

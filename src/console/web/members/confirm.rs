@@ -18,7 +18,8 @@ use crate::user::SessionUser;
 pub(super) fn removal(caller: &SessionUser, name: &str) -> Result<Response, Error> {
     let found = caller.operations.managed_member(name)?;
     let title = format!("Remove the member {}?", found.member.name);
-    let consequences = reduced_access(caller, &found, "loses access to")?;
+    let about_tokens = html! { p { "Their API tokens are revoked." } };
+    let consequences = reduced_access(caller, &found, "loses access to", about_tokens)?;
     let fields = [
         ("action", "remove-member"),
         ("name", found.member.name.as_str()),
@@ -37,33 +38,36 @@ pub(super) fn demotion(caller: &SessionUser, name: &str, role: Role) -> Result<R
     }
 
     let title = format!("Change the role of {name} to {}?", role.name());
-    let consequences = reduced_access(caller, &found, "loses permissions in")?;
+    // Offered even without tokens, because the member can create one while this page is open.
+    let form = FormState::default();
+    let about_tokens = html! {
+        (form.checkbox("revoke-tokens", "revoke-tokens", "Revoke their API tokens").value("yes")
+            .hint("A token that is not revoked gets at most the new role."))
+    };
+    let consequences = reduced_access(caller, &found, "loses permissions in", about_tokens)?;
     let fields = [("action", "demote"), ("name", name), ("role", role.name())];
     Ok(ask(caller, &title, consequences, &fields, "Change role"))
 }
 
-/// Describes a removal or demotion, and offers to revoke the member's tokens.
+/// Describes a removal or demotion, and lists the member's tokens.
 fn reduced_access(
     caller: &SessionUser,
     found: &DetailedMember,
     loss: &str,
+    about_tokens: Markup,
 ) -> Result<Markup, Error> {
     let mut tokens = caller.operations.detailed_tokens()?;
-    let has_unowned_tokens = tokens.iter().any(|token| token.owner_removed);
     tokens.retain(|token| token.belongs_to(&found.member.name));
 
     let mut destinations = caller.operations.destinations()?;
     destinations.retain(|added| added.by == found.member.name);
-    let form = FormState::default();
 
     Ok(html! {
         p { "The member is signed out and " (loss) " " (caller.organization_name()) "." }
         @if found.sso {
             p { "This overrides their single sign-on groups until you lift the restriction." }
         }
-        // Offered even without tokens, because the member can create one while this page is open.
-        (form.checkbox("revoke-tokens", "revoke-tokens", "Revoke their API tokens").value("yes")
-            .hint("A token that is not revoked keeps its own role."))
+        (about_tokens)
         @if tokens.is_empty() {
             p.hint { "The member has no API tokens at present." }
         } @else {
@@ -75,9 +79,6 @@ fn reduced_access(
                     }
                 }
             }
-        }
-        @if has_unowned_tokens {
-            p { "Tokens that are marked \"creator removed\" stay valid. Review them too." }
         }
         @for added in &destinations {
             p {

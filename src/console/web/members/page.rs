@@ -64,6 +64,9 @@ pub(super) fn render(
         @if is_admin && operations.who.org == MAIN {
             (organization_card(caller, &operations.organizations()?, state.of("add-organization")))
         }
+        @if is_admin {
+            (rename_card(caller, &operations.organizations()?, state.of("rename-organization")))
+        }
         @if has_password {
             (own_password(caller, state.of("choose-password")))
             (join_card(caller, state.of("accept-invitation")))
@@ -247,7 +250,10 @@ fn token_row(known: &DetailedToken) -> Markup {
                         @if token.by != creator { " through " (token.by) }
                     }
                 }
-                @if known.owner_removed { span.badge.warn { "creator removed" } }
+                @if known.owner_removed { span.badge.warn { "refused: creator removed" } }
+                @if known.needs_sign_in(pontoon_console_provisioning::now_ms()) {
+                    span.badge.warn { "refused until its creator signs in" }
+                }
             }
             td { (token.role.name()) }
             td { @if let Some(ms) = known.last_used_ms { (time(ms)) } @else { "no use recorded" } }
@@ -302,6 +308,23 @@ fn organization_card(caller: &SessionUser, all: &[Organization], form: &FormStat
                 (form.input("org-name", "name", "Name").required())
                 (form.input("org-admin", "admin", "Administrator's name").required())
                 button name="action" value="add-organization" { "Create an organization" }
+            }
+        }
+    }
+}
+
+/// Renders the form that renames one of `all`, which are the organizations that the user manages.
+fn rename_card(caller: &SessionUser, all: &[Organization], form: &FormState) -> Markup {
+    let options = all.iter().map(|one| (&one.id, &one.name));
+    let select = form.select("renamed-org", "organization", "Organization", options);
+    html! {
+        section.card {
+            h2 { "Rename an organization" }
+            form.fields method="post" action=(PATH) {
+                (csrf_field(caller))
+                (select.value(&caller.operations.who.org))
+                (form.input("org-new-name", "name", "New name").required().maxlength(60))
+                button.plain name="action" value="rename-organization" { "Rename" }
             }
         }
     }

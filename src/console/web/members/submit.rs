@@ -169,6 +169,12 @@ fn administer(caller: &SessionUser, fields: &Fields, action: &str) -> Result<Res
             let description = format!("Password for {admin}, administrator of {}.", created.name);
             reveal(caller, description, password)
         }
+        "rename-organization" => {
+            let id = field(fields, "organization");
+            let renamed = operations.rename_organization(id, name).at("name")?;
+            let message = format!("The organization is now named {}.", renamed.name);
+            Ok(redirect_with_notice(PATH, &message))
+        }
         other => Err(unknown_action(other)),
     }
 }
@@ -179,7 +185,7 @@ fn set_access(
     name: &str,
     role: Option<Role>,
 ) -> Result<Response, FieldError> {
-    let policy = TokenPolicy::revoke_if(field(fields, "revoke-tokens") == "yes");
+    let policy = TokenPolicy::revoke_if(role.is_none() || field(fields, "revoke-tokens") == "yes");
     let tokens = caller.operations.set_access(name, role, policy)?.clause();
     let message = match role {
         Some(role) => format!("The role of {name} is now {}{tokens}.", role.name()),

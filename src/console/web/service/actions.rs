@@ -18,7 +18,7 @@ use crate::notice::redirect_with_notice;
 use crate::settings::settings_tab;
 use crate::tabs::Tab;
 use crate::user::SessionUser;
-use crate::{backups, release as general};
+use crate::{backups, jobs, release as general};
 
 pub(super) async fn act(
     caller: SessionUser,
@@ -82,10 +82,7 @@ async fn perform(caller: &SessionUser, id: &str, fields: &Fields) -> Result<Resp
         }
         action @ ("encrypt" | "decrypt") => {
             operations.set_encryption(id, action == "encrypt")?;
-            (
-                Tab::Overview,
-                format!("The nodes of {name} are being replaced, one at a time."),
-            )
+            return Ok(jobs::show(id, Tab::Overview));
         }
         "hand-over" => {
             let node = Some(sent("node")).filter(|node| !node.trim().is_empty());
@@ -104,8 +101,9 @@ async fn perform(caller: &SessionUser, id: &str, fields: &Fields) -> Result<Resp
         "recover" => {
             check_typed_name(fields, &name, "changed").at("name")?;
             operations.recover(id, sent("confirm"))?;
-            (Tab::Overview, "Recovery has started.".into())
+            return Ok(jobs::show(id, Tab::Overview));
         }
+        jobs::DISMISS => return Ok(jobs::dismiss(caller, id, fields)?),
         "plan" => return resize::apply(caller, id, sent("plan")).await.at("plan"),
         "rename" => {
             operations.rename(id, sent("name")).at("name")?;

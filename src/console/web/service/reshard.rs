@@ -12,6 +12,7 @@ use pontoon_reconciler::resharding::describe_crossing;
 
 use super::confirm::changeable;
 use crate::forms::{AtField, FieldError, FormState};
+use crate::jobs;
 use crate::layout::{Fields, PageResult, csrf_field, field};
 use crate::notice::redirect_with_notice;
 use crate::tabs::{Tab, tab_error, tab_page};
@@ -110,6 +111,9 @@ async fn apply(caller: &SessionUser, id: &str, fields: &Fields) -> Result<Respon
         return render(caller, id, &FormState::default(), Some(&result)).at("shards");
     }
 
-    let notice = format!("The number of shards was set to {}.", result.shards);
+    if caller.console().reshard_progress(id).is_some() {
+        return Ok(jobs::show(id, Tab::Overview));
+    }
+    let notice = format!("The number of shards is already {}.", result.shards);
     Ok(redirect_with_notice(&Tab::Overview.path(id), &notice))
 }

@@ -8,6 +8,7 @@ use pontoon_console_provisioning::Error;
 
 use super::confirm::changeable;
 use crate::forms::{Confirmation, FieldError, FormState};
+use crate::jobs;
 use crate::layout::{Fields, PageResult, csrf_field, field};
 use crate::notice::redirect_with_notice;
 use crate::plans::{self, Picker};
@@ -87,11 +88,11 @@ pub(super) async fn apply(caller: &SessionUser, id: &str, plan: &str) -> Result<
     let before = caller.operations.overview(id)?.service;
     caller.operations.change_plan(id, plan).await?;
     let after = caller.operations.overview(id)?.service;
+    if (&before.plan, before.memory_mib) != (&after.plan, after.memory_mib) {
+        return Ok(jobs::show(id, Tab::Overview));
+    }
+
     let name = plans::name(caller.console(), &after);
-    let result = if (&before.plan, before.memory_mib) == (&after.plan, after.memory_mib) {
-        format!("The plan is already {name}. Nothing was changed.")
-    } else {
-        format!("The plan was changed to {name}. The nodes follow one at a time.")
-    };
+    let result = format!("The plan is already {name}. Nothing was changed.");
     Ok(redirect_with_notice(&Tab::Overview.path(id), &result))
 }

@@ -37,6 +37,7 @@ pub(super) fn render(
         ("invite", None) => dialog.invite(),
         ("promote", Some(PairRole::Standby)) => dialog.promote(),
         ("force", Some(PairRole::Standby)) => return Some((dialog.force(pair?), status::LOSS)),
+        ("force", Some(PairRole::Source)) if status::is_suspended(pair?) => dialog.resume(),
         ("password", Some(PairRole::Standby)) => dialog.password(),
         ("resync", Some(_)) => dialog.resync(),
         ("detach", Some(PairRole::Source)) => dialog.detach(),
@@ -162,6 +163,21 @@ impl Dialog<'_> {
         self.confirm(&title, "Promote and accept the loss", true, consequences)
     }
 
+    fn resume(&self) -> Markup {
+        let title = format!("Let {} accept writes?", self.service.name);
+        let consequences = html! {
+            ul {
+                li {
+                    strong { "Check that the other region has not been promoted." }
+                    " If it has, both services accept writes until they reach each other, and this "
+                    "one then becomes the standby."
+                }
+                li { "Otherwise, the standby follows again when it returns, without a new copy." }
+            }
+        };
+        self.confirm(&title, "Accept writes", true, consequences)
+    }
+
     fn resync(&self) -> Markup {
         let title = format!("Resync {}?", self.service.name);
         let consequences = html! {
@@ -192,7 +208,7 @@ impl Dialog<'_> {
                 }
                 li {
                     "An old source that has not yet learned of a forced promotion will never become "
-                    "a standby. If it returns, both services accept writes."
+                    "a standby. If it restarts, it refuses writes until you detach it too."
                 }
                 li { "The two services cannot be paired again." }
             }

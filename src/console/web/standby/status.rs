@@ -4,7 +4,7 @@
 
 use maud::{Markup, html};
 
-use pontoon_console_controller::standby::{NO_PRIMARY, RESTORED, StandbyStatus};
+use pontoon_console_controller::standby::{NO_PRIMARY, RESTORED, SUSPENDED, StandbyStatus};
 use pontoon_console_provisioning::Error;
 use pontoon_console_service_state::pairs::{PairRole, Unreplicated};
 use pontoon_control::model::{DesiredState, Role, Service};
@@ -43,6 +43,11 @@ pub(crate) fn is_standby(caller: &SessionUser, id: &str) -> bool {
     of(caller, id).is_some_and(|pair| pair.role == PairRole::Standby)
 }
 
+pub(super) fn is_suspended(pair: &StandbyStatus) -> bool {
+    let problem = pair.problem.as_deref();
+    problem.is_some_and(|text| text.contains(SUSPENDED))
+}
+
 pub(crate) fn role_name(role: PairRole) -> &'static str {
     match role {
         PairRole::Source => "source",
@@ -53,7 +58,12 @@ pub(crate) fn role_name(role: PairRole) -> &'static str {
 /// Renders the notice that every page of a standby has in its header.
 pub(crate) fn notice(caller: &SessionUser, id: &str) -> Markup {
     html! {
-        @if is_standby(caller, id) {
+        @if of(caller, id).as_ref().is_some_and(is_suspended) {
+            p.notice.warning {
+                "This service refuses writes until it reaches its "
+                a href=(Tab::Standby.path(service_of(id))) { "standby region" } "."
+            }
+        } @else if is_standby(caller, id) {
             p.notice {
                 "This service is a "
                 a href=(Tab::Standby.path(service_of(id))) { "standby region" }
@@ -134,6 +144,7 @@ fn unpaired(caller: &SessionUser, path: &str, may_change: bool) -> Markup {
 
 fn facts(caller: &SessionUser, pair: &StandbyStatus) -> Markup {
     let (role, other) = match pair.role {
+        PairRole::Source if is_suspended(pair) => ("Source: refuses writes", "Standby"),
         PairRole::Source => ("Source: accepts writes", "Standby"),
         PairRole::Standby => ("Standby: refuses writes", "Source"),
     };
@@ -224,6 +235,9 @@ fn actions(path: &str, pair: &StandbyStatus) -> Markup {
                         p.hint { "To swap the roles, promote the standby on its own page." }
                     }
                     div.actions {
+                        @if is_suspended(pair) {
+                            (opener(path, "force", "Promote by force", true))
+                        }
                         @if problem == RESTORED || problem.starts_with(NO_PRIMARY) {
                             (opener(path, "resync", "Resync", true))
                         }

@@ -4,13 +4,13 @@
 //! while the console is running.
 
 use std::net::SocketAddr;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
-use anyhow::{Context, ensure};
+use anyhow::{Context, bail, ensure};
 
-use pontoon_backup::key::MasterKey;
+use pontoon_backup::key::{DatabaseKey, MasterKey};
 use pontoon_common::{input, lock_file, preflight};
-use pontoon_console_backups::MASTER_KEY;
+use pontoon_console_backups::{MASTER_KEY, ensure_database_has_no_key, is_key_in_use};
 use pontoon_console_controller::Integrations;
 use pontoon_console_controller::integrations::NotIncluded;
 use pontoon_console_db::Store;
@@ -81,12 +81,15 @@ pub(super) fn required(args: &Args, integrations: &Integrations) -> anyhow::Resu
     }
     let (_, regions) = catalog::read(&args.catalog_file(), args.engines_file()?.as_deref())?;
     integrations.check_kubernetes(&regions, &args.dir)?;
-    let default_key = Some(args.dir.join(MASTER_KEY)).filter(|path| path.exists());
-    if let Some(path) = args.master_key.clone().or(default_key) {
-        let what = || format!("cannot read the master key {}", path.display());
-        MasterKey::parse(&input::read_token(&path).with_context(what)?).with_context(what)?;
+    let default_key =
+        Some(args.dir.join(MASTER_KEY)).filter(|path| path.exists() || path.is_symlink());
+    match args.master_key.clone().or(default_key) {
+        Some(path) => read_master_key(&path).map(drop)?,
+        None => ensure_database_has_no_key(&args.dir)?,
     }
-    args.disk_key()?;
+    if args.disk_key()?.is_some() {
+        master_key_outside(&args.dir, &args.dir, args.master_key.as_deref())?;
+    }
     args.webhook_options().check(&args.dir)?;
 
     let proxy = args.https.proxy_options()?;
@@ -117,6 +120,82 @@ pub(super) fn required(args: &Args, integrations: &Integrations) -> anyhow::Resu
         }
     }
     Ok(())
+}
+
+fn read_master_key(path: &Path) -> anyhow::Result<MasterKey> {
+    let what = || format!("cannot read the master key {}", path.display());
+    MasterKey::parse(&input::read_token(path).with_context(what)?).with_context(what)
+}
+
+/// Says what to do with the key file `inside` the console's directory, given that the console was
+/// told to use `given`. The advice must never lead to overwriting one key with another.
+fn second_key_advice(dir: &Path, inside: &Path, given: &Path) -> anyhow::Result<String> {
+    let identity = |key: &MasterKey| DatabaseKey::of(key).to_secret_text();
+    let given_key = read_master_key(given)?;
+    let inside_key = read_master_key(inside)?;
+    let given = given.display();
+
+    Ok(if identity(&inside_key) == identity(&given_key) {
+        format!("it is a copy of {given}, so delete it")
+    } else if is_key_in_use(dir, &inside_key)? == Some(true) {
+        format!(
+            "the console last ran with it, and {given} is a different key; move it to a new file \
+             on another disk, and name that with --master-key, unless you have rotated to {given}"
+        )
+    } else if is_key_in_use(dir, &given_key)? == Some(true) {
+        format!(
+            "it is a stray key, and {given} is the one in use; move it to a new file on another \
+             disk, and do not overwrite {given}"
+        )
+    } else {
+        format!(
+            "{given} is a different key, so do not overwrite that; move it to a new file on \
+             another disk, and use the key with which `pontoon backup list` opens the backups"
+        )
+    })
+}
+
+/// Fails if the directory `root`, which has encrypted disks, holds or would get the master key of
+/// the console in `dir`. With that key, the directory alone would restore the services.
+fn master_key_outside(root: &Path, dir: &Path, given: Option<&Path>) -> anyhow::Result<()> {
+    let real = |path: &Path| path.canonicalize().or_else(|_| std::path::absolute(path));
+    let root = real(root)?;
+    let default = dir.join(MASTER_KEY);
+    let how = "with --master-key or PONTOON_MASTER_KEY, or with a symbolic link";
+
+    for path in given.into_iter().chain([default.as_path()]) {
+        if !path.exists() || !real(path)?.starts_with(&root) {
+            continue;
+        }
+        let advice = match given.filter(|given| *given != path) {
+            Some(given) => second_key_advice(dir, path, given)?,
+            None => format!(
+                "move it to a new file on another disk, and name it {how} at {}",
+                default.display()
+            ),
+        };
+        bail!(
+            "the master key {} is inside {}, where a key would reveal the backups of what the disk \
+             key encrypts; {advice}",
+            path.display(),
+            root.display()
+        );
+    }
+    ensure!(
+        given.is_some() || default.exists(),
+        "a console with a disk key needs a master key outside {}; create one with `pontoon backup \
+         keygen --out FILE`, and name it {how} at {}",
+        root.display(),
+        default.display()
+    );
+    Ok(())
+}
+
+/// Fails if the console of the encrypted cluster in `cluster_dir` would refuse its master key.
+pub(crate) fn bundled_master_key(cluster_dir: &Path) -> anyhow::Result<()> {
+    // The console inherits the variable from the supervisor.
+    let given = std::env::var_os("PONTOON_MASTER_KEY").map(PathBuf::from);
+    master_key_outside(cluster_dir, &cluster_dir.join("console"), given.as_deref())
 }
 
 /// Fails if this binary lacks a part that the console of the cluster in `cluster_dir` needs. The

@@ -118,12 +118,12 @@ impl ConsoleArgs {
 
         let uses_system_roots = self.url.is_some() && self.token_file.is_some();
         let mut roots = if uses_system_roots && self.dir.is_none() {
-            rustls::RootCertStore::empty()
+            tls::Roots::default()
         } else {
             tls::files::roots(&self.file(None, "ca.pem")?)?
         };
         if uses_system_roots {
-            roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
+            roots.add_parsable(rustls_native_certs::load_native_certs().certs);
         }
 
         let mut config = tls::trusting(roots)?;

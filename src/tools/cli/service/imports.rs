@@ -31,6 +31,9 @@ Example:
         /// Do not verify the certificate of a TLS source
         #[arg(long)]
         source_insecure: bool,
+        /// Confirm that you stop the writers before the cut-over, if the source cannot be paused
+        #[arg(long)]
+        writers_stopped: bool,
     },
     /// Finish an import: pause the source's writers, apply the last changes and compare
     #[command(after_help = "Example:\n  pontoon service cut-over sessions --dir ./console")]
@@ -44,12 +47,16 @@ pub(super) async fn run(action: Action) -> anyhow::Result<()> {
             mut source,
             replace,
             source_insecure,
+            writers_stopped,
         } => {
             if source_insecure {
                 source = Uri::made_insecure(&source);
             }
             let service = one.find().await?;
-            let request = json!({ "source": source, "replace": replace });
+            let mut request = json!({ "source": source, "replace": replace });
+            if writers_stopped {
+                request["writers_stopped"] = json!(true);
+            }
             let import = service.post("/import", request).await?;
             let text = format!(
                 "importing from {}; finish with `pontoon service cut-over {}`",

@@ -1,7 +1,7 @@
 //! `pontoon service` subcommands for the console's members.
 //!
-//! **Invariant**: removing or demoting a member revokes their API tokens unless `--keep-tokens` is
-//! given, and the output names each of those tokens.
+//! **Invariant**: removing or demoting a member revokes their API tokens, unless a demotion has
+//! `--keep-tokens`. The output names each of those tokens.
 
 use anyhow::ensure;
 use reqwest::Method;
@@ -48,7 +48,7 @@ Example:
     SetRole {
         #[command(flatten)]
         membership: Membership,
-        /// Leave the member's API tokens valid
+        /// Leave the member's API tokens valid, with at most the new role
         #[arg(long)]
         keep_tokens: bool,
     },
@@ -59,7 +59,7 @@ Example:
     RemoveMember {
         #[command(flatten)]
         account: Account,
-        /// Leave the member's API tokens valid
+        /// Revoke no API token; a member who has any is then not removed
         #[arg(long)]
         keep_tokens: bool,
         /// Confirm that the member loses access

@@ -274,7 +274,7 @@ impl Operations {
         for edit in edits {
             match edit.name {
                 SERVICE_NAME => self.rename(id, &edit.value)?,
-                BACKUP_HOUR => self.set_backup_hour(id, parse_hour(&edit.value)?)?,
+                BACKUP_HOUR => self.set_backup_hour(id, Some(parse_hour(&edit.value)?))?,
                 MAINTENANCE_DAY => window.day = parse_day(&edit.value)?,
                 MAINTENANCE_HOUR => window.hour = parse_hour(&edit.value)?,
                 _ => {}
