@@ -89,7 +89,8 @@ tls:
   certCAFilename: ""
 
 networkPolicy:
-  # By default, there is a policy, except in an installed release that neither has nor needs one.
+  # By default, there is a policy, except in an installed release that neither has nor needs one,
+  # and in a new one that needs none and whose namespace is covered by another policy.
   enabled: null
   # If false, clients need the label NAME-client: "true", or must match the two selectors below.
   allowExternal: true

@@ -255,7 +255,8 @@ pub struct ServiceOptions {
 #[serde(rename_all = "camelCase")]
 pub struct NetworkAccess {
     /// The sources for the client port, as in a NetworkPolicy. An empty list leaves that to your
-    /// own policies. The default is everybody, unless the chart sets networkPolicy.defaultDeny.
+    /// own policies. The default is everybody, unless another policy restricts the pods or the
+    /// chart sets networkPolicy.defaultDeny.
     pub clients_from: Option<Vec<NetworkPolicyPeer>>,
     /// The same for the metrics port.
     pub metrics_from: Option<Vec<NetworkPolicyPeer>>,

@@ -16,6 +16,7 @@ mod collect;
 mod error;
 mod forks;
 mod job;
+mod key_copy;
 mod ledger;
 mod prune;
 mod record;
@@ -77,6 +78,8 @@ pub(crate) struct Backups {
     running_since_ms: Option<u64>,
     /// The task that updates the backup record from the spec, and saves the users and settings.
     upkeep: Activity,
+    /// The task that copies a generated master key.
+    key_copy: Activity,
     backup: Activity,
     /// Whether the last backup job was allowed or required to take a full backup.
     last_job: Option<Base>,
@@ -167,6 +170,13 @@ impl Backups {
         if (stored.is_some() || cache.spec.backup.is_some()) && self.upkeep.is_ready(now) {
             let upkeep = upkeep(task.clone(), cluster.cloned());
             self.upkeep.slot.start(upkeep, || ());
+        }
+        if let Some(copy) = stored.as_deref().and_then(key_copy::of)
+            && copy.metadata.name != *self.shared.key_copy.lock()
+            && self.key_copy.is_ready(now)
+        {
+            let saving = key_copy::save(task.clone(), copy);
+            self.key_copy.slot.start(saving, || ());
         }
         self.start_verification(&task, record, cluster.is_some(), now);
 
@@ -339,8 +349,10 @@ impl Backups {
 
         let pause: fn(Duration) -> Duration = |_| Duration::from_millis(PAUSE_MS);
         let copying = "cannot save the users and settings, so a restore could undo changes";
+        let keeping = "cannot copy the master key, which would be lost with this namespace";
         for (activity, context, delay) in [
             (&mut self.upkeep, copying, pause),
+            (&mut self.key_copy, keeping, pause),
             (&mut self.verify, events::VERIFY_FAILED, verify_retry_delay),
             (&mut self.prune, events::PRUNE_FAILED, verify_retry_delay),
         ] {
@@ -357,6 +369,7 @@ impl Backups {
             ("BackupFailed", &self.backup),
             ("VerificationFailed", &self.verify),
             ("RulesNotSaved", &self.upkeep),
+            ("KeyNotCopied", &self.key_copy),
         ];
         let mut activities = activities.into_iter();
         activities.find_map(|(reason, a)| Some((reason, a.backoff.reported.0.as_ref()?)))

@@ -90,7 +90,7 @@ enum Goal {
     Unencrypted,
 }
 
-fn is_decryption_confirmed(cache: &Cache) -> bool {
+pub(crate) fn is_decryption_confirmed(cache: &Cache) -> bool {
     let value = cache.annotations().get(DECRYPT);
     value.is_some_and(|value| value.trim().eq_ignore_ascii_case("true"))
 }

@@ -1,10 +1,14 @@
 //! The RBAC permissions and the NetworkPolicy of a cache's pods.
 //!
 //! Invariants: the pods can write their own EndpointSlices and nothing else. The NetworkPolicy
-//! admits only them, those of the other shards and the operator to the peer port.
+//! admits only them, those of the other shards and the operator to the peer port. It admits
+//! everybody to another port only if no other policy restricts the pods.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
+use k8s_openapi::api::networking::v1::NetworkPolicy;
+use kube::ResourceExt;
+use kube::core::{Selector, SelectorExt};
 use serde_json::{Value, json};
 
 use pontoon_kube::names::{CLIENT_PORT, GUEST_PORT, METRICS_PORT, PEER_PORT, PROBE_PORT, label};
@@ -99,13 +103,14 @@ impl Pass<'_> {
             client_ports.push(json!({ "port": GUEST_PORT }));
         }
 
+        let is_closed = options.default_deny || self.is_isolated();
         let mut ingress = Vec::new();
         for (ports, from) in [
             (client_ports, access.clients_from),
             (vec![json!({ "port": METRICS_PORT })], access.metrics_from),
         ] {
             // A rule without sources admits everybody, so admitting nobody means having no rule.
-            if !from.as_ref().map_or(options.default_deny, Vec::is_empty) {
+            if !from.as_ref().map_or(is_closed, Vec::is_empty) {
                 ingress.push(json!({ "ports": ports, "from": from }));
             }
         }
@@ -118,4 +123,32 @@ impl Pass<'_> {
             "spec": { "podSelector": own_pods, "policyTypes": ["Ingress"], "ingress": ingress },
         })
     }
+
+    /// Whether another policy restricts the connections to the cache's pods. Policies add up, so a
+    /// rule that admits everybody would cancel that one.
+    fn is_isolated(&self) -> bool {
+        let pods = labelled(&self.ctx.stores.pods, self.cache);
+        let mut labels: Vec<_> = pods.iter().map(|pod| pod.labels().clone()).collect();
+        if labels.is_empty() {
+            // The first pod does not exist yet, so use the labels that all pods will have.
+            let own = metadata(self.cache, "")["labels"].take();
+            let own: BTreeMap<String, String> = serde_json::from_value(own).unwrap_or_default();
+            let given = self.cache.spec.pod_labels.clone().into_iter().flatten();
+            labels.push(given.chain(own).collect());
+        }
+
+        let isolates = |policy: &NetworkPolicy| {
+            policy.metadata.namespace == self.cache.metadata.namespace
+                && labels.iter().any(|pod| restricts_ingress(policy, pod))
+        };
+        self.ctx.stores.foreign_policies.find(isolates).is_some()
+    }
+}
+
+fn restricts_ingress(policy: &NetworkPolicy, labels: &BTreeMap<String, String>) -> bool {
+    let spec = policy.spec.clone().unwrap_or_default();
+    let types = spec.policy_types.unwrap_or_default();
+    let selector = Selector::try_from(spec.pod_selector.unwrap_or_default()).ok();
+    (types.is_empty() || types.iter().any(|kind| kind == "Ingress"))
+        && selector.is_none_or(|selector| selector.matches(labels))
 }

@@ -2,9 +2,9 @@
 //! change to an object *wakes* the affected caches, which means that it triggers their
 //! reconciliation.
 //!
-//! Invariants: apart from caches and machines, only objects with the operator's label are watched.
-//! A change to a cache's status does not trigger its reconciliation, so status updates cannot cause a
-//! loop of API requests.
+//! Invariants: apart from caches, machines and network policies, only objects with the operator's
+//! label are watched. A change to a cache's status does not trigger its reconciliation, so status
+//! updates cannot cause a loop of API requests.
 
 use std::collections::HashMap;
 use std::convert::identity;
@@ -15,6 +15,7 @@ use std::sync::Arc;
 use futures_util::StreamExt;
 use k8s_openapi::NamespaceResourceScope;
 use k8s_openapi::api::core::v1::{Node, PersistentVolumeClaim, Pod, Secret};
+use k8s_openapi::api::networking::v1::NetworkPolicy;
 use kube::api::ApiResource;
 use kube::api::{Api, DynamicObject};
 use kube::runtime::WatchStreamExt;
@@ -45,6 +46,8 @@ pub(crate) struct Stores {
     pub pods: Store<Pod>,
     pub claims: Store<PersistentVolumeClaim>,
     pub secrets: Store<Secret>,
+    /// The network policies that the operator has not created.
+    pub foreign_policies: Store<NetworkPolicy>,
     /// The objects of the kinds in [`Kind::WATCHED`], stored untyped.
     pub others: HashMap<Kind, Store<DynamicObject>>,
 }
@@ -89,7 +92,15 @@ pub(crate) async fn start(
     let api = Api::all(client.clone());
     watch.spawn(api, &all, (nodes, ()), trimmed, machine_changed);
 
+    let foreign = watcher::Config::default().labels(&format!("{}!={OPERATOR}", label::MANAGED_BY));
+    let policies = Writer::<NetworkPolicy>::default();
+    let foreign_policies = policies.as_reader();
+    let api: Api<NetworkPolicy> = scoped(client, namespace);
+    let policy_changed = |_: Option<&NetworkPolicy>, _: &NetworkPolicy| Affected::All;
+    watch.spawn(api, &foreign, (policies, ()), identity, policy_changed);
+
     let mut stores = Stores {
+        foreign_policies,
         caches: caches.as_reader(),
         machines,
         pods: watch.spawn_owned(scoped(client, namespace), ()),
@@ -108,6 +119,7 @@ pub(crate) async fn start(
     let _ = stores.pods.wait_until_ready().await;
     let _ = stores.claims.wait_until_ready().await;
     let _ = stores.secrets.wait_until_ready().await;
+    let _ = stores.foreign_policies.wait_until_ready().await;
     for store in stores.others.values() {
         let _ = store.wait_until_ready().await;
     }

@@ -207,7 +207,9 @@ def test_a_watched_namespace_confines_the_rights(defaults, everything):
     wide, confined = rights(defaults, "operator"), rights(everything, "operator")
     assert {right[1:] for right in wide} == {right[1:] for right in confined}
     assert {r for where, r, _ in confined if where is None} == {"nodes", "persistentvolumes"}
-    assert {r for where, r, _ in confined if where == "system"} == {"leases"}
+    at_home = {right[1:] for right in confined if right[0] == "system" and right[1] != "leases"}
+    assert at_home == {("secrets", "create"), ("secrets", "delete")}
+    assert ("system", "leases", "update") in confined
     assert {where for where, _, _ in rights(everything, "console")} == {"caches"}
     words = {word for right in wide | rights(everything, "console") for word in right}
     assert not words & {"*", "bind", "escalate", "impersonate", "pods/exec"}

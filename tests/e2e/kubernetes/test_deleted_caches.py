@@ -1,8 +1,11 @@
 """Deleting a Cache archives its last writes, or keeps its volumes until the loss is accepted."""
 
+import base64
+
 import pytest
 
-from kube.api import wait_for
+from kube.api import Api, wait_for
+from kube.layout import OPERATOR_NAMESPACE
 
 pytestmark = pytest.mark.long
 
@@ -54,6 +57,12 @@ def test_the_volumes_are_kept_while_the_store_cannot_be_used(namespace, accepts_
 
 
 def test_the_deletion_of_a_namespace_is_not_blocked(kube, namespace):
-    cache_with_a_late_write(namespace)
+    cache = cache_with_a_late_write(namespace)
+    key = namespace.secret(cache.status()["backup"]["masterKeySecret"])["master.key"]
     kube.api.delete("namespaces", namespace.name)
     wait_for("the deletion", lambda: not kube.api.get("namespaces", namespace.name), 180)
+
+    # The backups are still in the store, so their generated key must remain too.
+    label = f"pontoon.dev/key-of-namespace={namespace.name}"
+    (copy,) = Api(kube.state, OPERATOR_NAMESPACE).list("secrets", label)
+    assert base64.b64decode(copy["data"]["master.key"]).decode() == key

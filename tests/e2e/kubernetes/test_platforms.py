@@ -87,6 +87,32 @@ def test_the_options_reach_the_pods_the_services_and_the_policy(namespace):
 
 
 @pytest.mark.long
+def test_the_policy_does_not_cancel_another_one(namespace):
+    def restrict(name, selector, kind="Ingress"):
+        spec = {"podSelector": selector, "policyTypes": [kind]}
+        namespace.create("networkpolicies", {"metadata": {"name": name}, "spec": spec})
+
+    def wait_open_ports(ports):
+        def open_ports():
+            return {port for port, sources in sources_by_port(cache).items() if sources is None}
+
+        wait_for(f"the open ports {ports}", lambda: open_ports() == ports, 30)
+
+    restrict("everything", {})
+    restrict("egress", {}, "Egress")
+    restrict("other", {"matchLabels": {"team": "other"}})
+    nowhere = {"nodeSelector": {"pool": "none"}}
+    cache = namespace.new_cache("cache", "hobbyist", scheduling=nowhere, podLabels={"team": "shop"})
+    sources = wait_for("the policy", lambda: namespace.list("pods") and sources_by_port(cache))
+    assert all(sources.values())
+
+    namespace.delete("networkpolicies", "everything")
+    wait_open_ports({CLIENT_PORT, 9121})
+    restrict("team", {"matchLabels": {"team": "shop"}})
+    wait_open_ports(set())
+
+
+@pytest.mark.long
 def test_on_openshift_with_a_default_deny(operator, namespace):
     operator.install(TAGS[0], "--set=openshift=true,networkPolicy.defaultDeny=true")
     try:

@@ -251,6 +251,16 @@ def test_an_upgrade_neither_deletes_nor_adds_the_network_policy(render):
     assert POLICY not in render({"networkPolicy": {"enabled": False}})
 
 
+def test_a_new_release_does_not_open_a_namespace_that_denies_everything(render):
+    policies = render.api.documents[render.api.collection("NetworkPolicy")]["items"]
+    policies.append({"spec": {"podSelector": {"matchLabels": {"app": "other"}}}})
+    assert POLICY in render({})
+
+    policies.append({"spec": {"podSelector": {}}})
+    assert POLICY not in render({})
+    assert POLICY in render({"networkPolicy": {"enabled": True}})
+
+
 def with_claim(name):
     return nested({"master.persistence.existingClaim": name})
 

@@ -157,6 +157,13 @@ def test_an_encrypted_cache_is_restored_and_decrypted(namespace):
     assert not readable_volumes(cache)
     assert "may lack the last writes" not in " ".join(cache.events("Problem"))
 
+    # A fork does not store the data unencrypted until that is confirmed.
+    fork = namespace.new_cache("fork", "startup", restore={"cache": "shop"})
+    wait_for("the refusal", lambda: "set spec.diskEncryption" in json.dumps(fork.status()))
+    namespace.patch("caches", "fork", {"metadata": {"annotations": {DECRYPT: "true"}}})
+    fork.wait_ready()
+    assert fork.command("GET", MARKER) == MARKER
+
     cache.change(diskEncryption=None)
     namespace.patch("caches", "shop", {"metadata": {"annotations": {DECRYPT: "true"}}})
     status = cache.wait_ready(lambda status: not status["diskKeyIds"])

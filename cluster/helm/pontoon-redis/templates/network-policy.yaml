@@ -1,7 +1,7 @@
 {{- /*
 The NetworkPolicy. Where other policies deny everything, adding it would expose the server, and
 deleting it would cut off the clients. So by default, an upgrade does neither. A new release has
-the policy, as with Bitnami's chart.
+the policy, as with Bitnami's chart, unless another policy covers the whole namespace.
 */ -}}
 {{- $policy := .Values.networkPolicy -}}
 {{- /* Older versions of Bitnami's chart restrict egress whenever extraEgress is set. */ -}}
@@ -10,7 +10,13 @@ the policy, as with Bitnami's chart.
 {{- $isEnabled := $policy.enabled -}}
 {{- if not (kindIs "bool" $isEnabled) -}}
 {{- $isNew := include "pontoon-redis.installed" (list . "v1" "Service" "-headless") | fromJson | empty -}}
-{{- $isEnabled = or $hasRules $isNew (include "pontoon-redis.installed" (list . "networking.k8s.io/v1" "NetworkPolicy" "") | fromJson) -}}
+{{- $isCovered := false -}}
+{{- if $isNew -}}
+{{- range (lookup "networking.k8s.io/v1" "NetworkPolicy" (include "pontoon-redis.namespace" .) "").items -}}
+{{- $isCovered = or $isCovered (empty .spec.podSelector) -}}
+{{- end -}}
+{{- end -}}
+{{- $isEnabled = or $hasRules (and $isNew (not $isCovered)) (include "pontoon-redis.installed" (list . "networking.k8s.io/v1" "NetworkPolicy" "") | fromJson) -}}
 {{- end -}}
 {{- if $isEnabled -}}
 {{- $members := dict "matchLabels" (include "pontoon-redis.selector" . | fromYaml) | toJson -}}

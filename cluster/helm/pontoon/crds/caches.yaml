@@ -199,8 +199,8 @@ spec:
                   clientsFrom:
                     description: >-
                       The sources for the client port, as in a NetworkPolicy. An empty list leaves
-                      that to your own policies. The default is everybody, unless the chart sets
-                      networkPolicy.defaultDeny.
+                      that to your own policies. The default is everybody, unless another policy
+                      restricts the pods or the chart sets networkPolicy.defaultDeny.
                     items:
                       properties:
                         ipBlock:
@@ -1240,8 +1240,9 @@ spec:
                       rule: self.matches(r'^([Ag$lshzxeKEtmdn]*)$')
                   orderedWrites:
                     description: >-
-                      Run the writes of a pipeline in order even if they go to different shards; each
-                      change of shard then waits for the earlier writes. The default is false.
+                      Keep the writes of a pipeline in order, and commands such as MSET atomic, even
+                      if their keys are on different shards; turning this off is faster. The default is
+                      true.
                     type: boolean
                   pubsubBufferLimit:
                     description: "Output buffer limit for subscribers: HARD SOFT SECONDS, such as \"32mb 8mb 60\"."

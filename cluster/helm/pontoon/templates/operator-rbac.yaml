@@ -74,6 +74,13 @@
   verbs: [get, update]
 {{- end }}
 
+{{- define "pontoon.keyRules" }}
+# For the copies of generated master keys, which must outlive the namespaces of their caches.
+- apiGroups: [""]
+  resources: [secrets]
+  verbs: [create, delete]
+{{- end }}
+
 {{- $to := dict "root" . "component" "operator" }}
 apiVersion: v1
 kind: ServiceAccount
@@ -89,4 +96,7 @@ metadata:
 {{- include "pontoon.grant" (merge $role $to) }}
 ---
 {{ $role = dict "suffix" "-lease" "namespace" .Release.Namespace "rules" (include "pontoon.leaseRules" .) }}
+{{- include "pontoon.grant" (merge $role $to) }}
+---
+{{ $role = dict "suffix" "-keys" "namespace" .Release.Namespace "rules" (include "pontoon.keyRules" .) }}
 {{- include "pontoon.grant" (merge $role $to) }}

@@ -27,6 +27,7 @@ use pontoon_kube::names::slice;
 use super::access::Access;
 use super::error::Error;
 use super::forks;
+use super::key_copy;
 use super::ledger::{BACKUPS_OF, Stored};
 use super::record::{GRACE_MS, Record};
 use crate::context::Context;
@@ -196,6 +197,11 @@ async fn run_step(ctx: &Context, watched: &Secret, records: &[Stored]) -> Result
                 {
                     tracing::warn!(namespace, cache, "{warning}");
                 }
+            }
+
+            // The archives that a copied Secret lists have not been deleted.
+            if !stored.is_copy() {
+                key_copy::delete(ctx, &stored).await?;
             }
 
             let params = DeleteParams::default().preconditions(Preconditions {

@@ -13,7 +13,9 @@ use kube::runtime::reflector::ObjectRef;
 use kube::{Api, ResourceExt};
 use tokio::time::timeout;
 
+use pontoon_backup::encryption::has_encrypted_disks;
 use pontoon_backup::inventory::Inventory;
+use pontoon_backup::restore::check_end;
 use pontoon_backup::schedule::Base;
 use pontoon_backup::{self as backup, chain, check_restore_time, data_size, now_ms};
 use pontoon_common::time::{millis, stamp};
@@ -35,6 +37,7 @@ use super::record::RestorePoint;
 use super::rules::RulesCopy;
 use super::task::TaskContext;
 use crate::context::Context;
+use crate::encryption::is_decryption_confirmed;
 use crate::observe::Cluster;
 
 /// How long archiving the log may delay a restore in place.
@@ -133,6 +136,28 @@ async fn own_timeline(
         return Err(Refused(count_refusal(names.len())));
     }
     Ok(names.swap_remove(number.into()))
+}
+
+/// Refuses to restore the backups of an encrypted service into a new `cache` without encryption.
+async fn check_encryption(
+    access: &Access<'_>,
+    source: &ArchiveSource,
+    cache: &Cache,
+) -> Result<(), RestoreError> {
+    if cache.spec.disk_encryption.is_some() || is_decryption_confirmed(cache) {
+        return Ok(());
+    }
+
+    let read = async { Ok(has_encrypted_disks(&access.open(source).await?).await?) };
+    if with_timeout(source, read).await? {
+        return Err(Refused(
+            "the service that was backed up has encrypted disks, but this cache would store its \
+             data unencrypted; set spec.diskEncryption, or confirm with the annotation \
+             pontoon.dev/decrypt=true"
+                .into(),
+        ));
+    }
+    Ok(())
 }
 
 fn access<'a>(ctx: &Context, cache: &'a Cache, stored: Option<&'a Stored>) -> Access<'a> {
@@ -258,6 +283,11 @@ pub(crate) async fn source_of(
             source.timeline = own_timeline(&access, &source, cache).await?;
             let inventory = read_inventory(&access, &source).await?;
             let target = resolve(&inventory, target, &from.point)?;
+            // Nothing here remembers how far this archive once reached.
+            let end = async { Ok(check_end(&access.open(&source).await?, target).await?) };
+            with_timeout(&source, end).await?;
+            check_encryption(&access, &source, cache).await?;
+
             let seen = inventory.newest;
             Ok(Restore {
                 source: ArchiveSource { seen, ..source },
@@ -314,7 +344,9 @@ async fn fork(
 
     let restore = from_record(ctx, cache, &stored, target, point).await;
     if let Ok(restore) = &restore {
-        own_timeline(&access(ctx, cache, Some(&stored)), &restore.source, cache).await?;
+        let access = access(ctx, cache, Some(&stored));
+        own_timeline(&access, &restore.source, cache).await?;
+        check_encryption(&access, &restore.source, cache).await?;
     }
     match (restore, failure) {
         (Err(Refused(why)), Some(failure)) => {

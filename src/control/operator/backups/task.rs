@@ -21,6 +21,8 @@ pub(super) struct Shared {
     /// Whether this process has already tried to remove the unfinished backup files that earlier
     /// operator processes left.
     pub is_swept: AtomicBool,
+    /// The name of the copy of the master key that is known to exist.
+    pub key_copy: Mutex<Option<String>>,
     /// The manifest cache of the most recently used archive, keyed by store URL and cluster ID.
     manifests: Mutex<((String, String), Arc<ManifestCache>)>,
 }

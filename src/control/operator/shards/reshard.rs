@@ -360,8 +360,8 @@ impl Pass<'_> {
                 };
                 self.problems
                     .push(format!("spec.shards cannot be {goal}: {refusal}"));
-                is_due &=
-                    matches!(refusal, Refusal::State(_)) && verdict.at.elapsed() > CHECK_LIFETIME;
+                is_due &= !matches!(refusal, Refusal::Requests(_))
+                    && verdict.at.elapsed() > CHECK_LIFETIME;
             }
             _ => {
                 self.doing
