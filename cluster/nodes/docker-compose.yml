@@ -69,17 +69,26 @@ services:
         case $$password in *[!A-Za-z0-9]*)
             password=$$(printf %s "$$password" | od -An -v -tx1 | tr -d '\n' | tr ' ' %)
         esac
+        test -e /etc/pontoon/uri || touch /var/lib/pontoon/first-start
         printf 'rediss://default:%s@%s:%s\n' "$$password" "$$HOST" "$$PORT" > /etc/pontoon/uri
     environment: { HOST: "${PONTOON_HOST:-localhost}", PORT: "${PONTOON_PORT:-6379}" }
     restart: "no"
     healthcheck: { disable: true }
-    volumes: ["config:/etc/pontoon"]
+    volumes: ["config:/etc/pontoon", "data1:/var/lib/pontoon"]
 
   node1:
     <<: *running
-    # Node 1 bootstraps the cluster, but never after the gateway's health check has passed.
+    # Node 1 bootstraps the cluster, but never after the gateway's health check has passed. As the
+    # only member, it also needs the file `first-start`, which only the first `setup` creates.
     entrypoint: [sh, -euc]
-    command: ["test -e /etc/pontoon/formed || export PONTOON_BOOTSTRAP=true; exec pontoon node"]
+    command:
+      - |
+        if test -e /var/lib/pontoon/first-start; then
+            test -e /var/lib/pontoon/node/cluster || pontoon node --init
+            rm /var/lib/pontoon/first-start
+        fi
+        test -e /etc/pontoon/formed || export PONTOON_BOOTSTRAP=true
+        exec pontoon node
     environment:
       <<: *keys
       PONTOON_NODE_ID: "1"

@@ -110,6 +110,7 @@ mod tests {
             include_str!("../../node/region/restored.rs"),
             include_str!("../../node/region/source.rs"),
             include_str!("../../node/region/standby.rs"),
+            include_str!("../../node/region/suspension.rs"),
         ];
         for line in sources.iter().flat_map(|source| source.lines()) {
             let is_comment = line.trim().starts_with("//");

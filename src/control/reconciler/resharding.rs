@@ -17,7 +17,8 @@ use pontoon_net::shard_requests::ControllerRequest;
 use pontoon_net::shard_status::Status;
 
 pub use self::admission::{
-    Refusal, Request, SURVEY_TIME, admit, describe_crossing, describe_survey,
+    Refusal, Request, SURVEY_TIME, admit, admit_through_failovers, describe_crossing,
+    describe_survey,
 };
 pub use self::plan::{Change, Occasion, STALLED, ShardStep, Step, newest_map, percent_done};
 use self::plan::{Completed, Observed};

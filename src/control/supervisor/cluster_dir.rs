@@ -138,8 +138,7 @@ impl ClusterDir {
             // previous file.
             preflight::check_node(&text, &self.settings, self.check)?;
             replace(&path, text.as_bytes(), false)?;
-            // Create the marker file that lets a new single node bootstrap immediately. Without it,
-            // the node first waits a second for peers.
+            // Create the marker file without which a single node does not create a cluster.
             if !self.spec.formed && self.spec.nodes.len() == 1 && node.home.is_none() {
                 data_dir::make_new(&dir.join("data"))?;
             }

@@ -65,6 +65,8 @@ pub(crate) use placement::{has_refused, without_refusals};
 
 /// The marker file in a node's directory that records that its volume is lost.
 pub(crate) const LOST_MARKER: &str = "gone";
+/// The file in a single node's local directory that shows that its volume has been marked as new.
+const PREPARED_MARKER: &str = "volume-prepared";
 /// The file in a node's directory with the time since which its Docker host has been unreachable,
 /// in Unix milliseconds.
 pub(crate) const UNREACHABLE_MARKER: &str = "away";
@@ -242,10 +244,14 @@ impl Container {
         } else if !has_data && self.node.began {
             self.remove(false).await?;
             return Err(self.mark_lost());
-        } else if !had_volume && !self.spec.formed && self.spec.nodes.len() == 1 {
-            // Create the marker file for a new cluster. Without it, a single node waits for peers
-            // before it bootstraps.
-            self.mark_new().await?;
+        } else if !has_data && !self.spec.formed && self.spec.nodes.len() == 1 {
+            // A single node creates a cluster only in a volume that is marked as new. One that has
+            // been marked before, and is empty, may have lost data.
+            let prepared = self.node_dir().join(PREPARED_MARKER);
+            if !had_volume || !pontoon_common::fs::exists(&prepared)? {
+                self.mark_new().await?;
+                replace(&prepared, b"", true)?;
+            }
         }
 
         crate::replaced::unless_missing(std::fs::remove_dir_all(&local), &local)?;

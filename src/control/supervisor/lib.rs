@@ -34,6 +34,7 @@ pub mod replaced;
 mod replica_port;
 pub mod restore_warnings;
 mod run;
+mod saved_settings;
 pub mod self_exec;
 pub mod shards;
 mod spec;
@@ -59,6 +60,7 @@ pub use node_variables::set_initial_allow_list;
 pub use pontoon_control::plan::Plan;
 pub use process::Identity as ProcessIdentity;
 pub use replica_port::SERVICE_PORTS;
+pub use saved_settings::SavedSettings;
 pub use spec::{
     ExternalCert, Node as NodeSpec, Spec, SpecOverrides, ephemeral_ports, free_ports,
     neighbor_ports, new_cluster_id, read_spec, refuse_copies, refuse_copy, replace,
@@ -70,8 +72,12 @@ pub fn parse_setting(text: &str) -> Result<(String, String), String> {
     let (key, value) = text
         .split_once('=')
         .ok_or_else(|| format!("expected KEY=VALUE, got {text:?}"))?;
-    let key = input::trim(key).to_ascii_lowercase().replace('-', "_");
-    Ok((key, value.to_string()))
+    Ok((setting_key(key), value.to_string()))
+}
+
+/// Normalizes the name of a configuration key.
+pub fn setting_key(name: &str) -> String {
+    input::trim(name).to_ascii_lowercase().replace('-', "_")
 }
 
 /// Parses a host into the form used in a URI, where an IPv6 address has brackets.

@@ -48,12 +48,13 @@ const RESTORING: &str = "restoring";
 /// The file in which a restore describes its progress, which a console shows to clients.
 pub const RESTORE_PROGRESS: &str = "restore-progress";
 
-const SHARED_FILES: [&str; 5] = [
+const SHARED_FILES: [&str; 6] = [
     "ca.pem",
     "ca.key",
     certs::PASSWORD,
     status_file::SERVICE_PASSWORD,
     pontoon_net::region_link::FILE_NAME,
+    pontoon_net::region_link::FORMER_FILE_NAME,
 ];
 
 /// The content of `shards.json`.

@@ -3,6 +3,7 @@
 
 mod advice;
 mod encryption;
+pub(crate) mod growth;
 pub(crate) mod region;
 mod reshard;
 mod status;
@@ -17,8 +18,8 @@ use pontoon_common::{input, preflight, telemetry};
 use pontoon_console_controller::Integrations;
 use pontoon_supervisor::region::announce_endpoint;
 use pontoon_supervisor::{
-    Cluster, ClusterDir, Endpoint, ExternalCert, Plan, PlanChange, SpecOverrides, StatusFile,
-    Stopped, default_dir, managed, parse_host, parse_setting, shards,
+    Cluster, ClusterDir, Endpoint, ExternalCert, Plan, PlanChange, SavedSettings, SpecOverrides,
+    StatusFile, Stopped, default_dir, managed, parse_host, parse_setting, setting_key, shards,
 };
 use pontoon_term::progress::waited;
 use pontoon_term::{ExitStatus, LogFormat, Output, print, runtime, shutdown_signal};
@@ -130,12 +131,16 @@ pub(super) struct Start {
     /// Allow restricted commands such as CONFIG and DEBUG until the cluster stops
     #[arg(long)]
     unrestricted: bool,
-    /// Override a configuration key on every node until the cluster stops, for example
-    /// --set redirect=true (repeatable)
+    /// Override a configuration key on every node, for example --set redirect=true (repeatable).
+    /// The value is saved, except for durability, unrestricted, insecure_plaintext, memory_mib,
+    /// disk_mib and tiered
     #[arg(long = "set", value_name = "KEY=VALUE", value_parser = parse_setting)]
     settings: Vec<(String, String)>,
-    /// Overrides like those of --set, separated by spaces. A console passes the variable on to the
-    /// services that it starts
+    /// Remove a saved --set (repeatable)
+    #[arg(long, value_name = "KEY")]
+    unset: Vec<String>,
+    /// Overrides like those of --set, separated by spaces, which are not saved. A console passes
+    /// the variable on to the services that it starts
     #[arg(long, value_name = "KEY=VALUE", env = "PONTOON_NODE_SETTINGS")]
     #[arg(value_parser = parse_setting, value_delimiter = ' ', hide_env_values = true)]
     node_settings: Vec<(String, String)>,
@@ -362,7 +367,7 @@ pub(super) fn run(args: Args, integrations: &Integrations) -> anyhow::Result<Exi
 }
 
 impl Start {
-    fn overrides(&self) -> SpecOverrides {
+    fn overrides(&self, settings: &[(String, String)]) -> SpecOverrides {
         let endpoint = Endpoint::from(self.endpoint.clone());
         let tiered = self.tiered.then(|| ("tiered".into(), "true".into()));
         SpecOverrides {
@@ -377,7 +382,7 @@ impl Start {
             given: endpoint.cert().cloned(),
             bind: self.bind,
             unrestricted: self.unrestricted,
-            settings: [&self.node_settings[..], tiered.as_slice(), &self.settings].concat(),
+            settings: [&self.node_settings[..], tiered.as_slice(), settings].concat(),
             console: self.console,
             program: self.program.clone(),
             name: self.name.clone(),
@@ -394,9 +399,18 @@ impl Start {
         if self.console.is_some_and(|port| port != 0) {
             super::console::check::bundled_console(&dir, integrations)?;
         }
+        // An unreadable specification is reported later.
+        let saved = pontoon_supervisor::read_spec(&dir).ok().flatten();
+        let saved_console = saved.as_ref().map_or(0, |spec| spec.console_port);
+        let disk_key = self.disk_key.key().or(saved.and_then(|spec| spec.disk_key));
+        if disk_key.is_some() && self.console.unwrap_or(saved_console) != 0 {
+            super::console::check::bundled_master_key(&dir)?;
+        }
 
         let runtime = runtime(2)?;
-        let mut overrides = self.overrides();
+        let unset: Vec<String> = self.unset.iter().map(|key| setting_key(key)).collect();
+        let settings = SavedSettings::read(&dir, &self.settings, &unset)?;
+        let mut overrides = self.overrides(settings.wanted());
         let source = match &self.standby_of {
             Some(source) => {
                 let finding = Source::find(source, &dir, &mut overrides, self.allow_unencrypted);
@@ -426,6 +440,7 @@ impl Start {
 
         runtime.block_on(crate::backup::restore::service::resume(&dir))?;
         let clusters = self.open(&dir, &overrides)?;
+        settings.save()?;
         // Start logging only after the cluster directory exists. Otherwise, opening a log file
         // inside it would create the directory with world-readable permissions.
         let log_file = self.log_file.as_deref();
@@ -511,6 +526,7 @@ impl Start {
                     received = &mut signal => return received,
                     ready = standby::next_copy(&dir) => copy = Some(ready),
                     never = encryption::maintain(&dir, self.single_shard) => match never {},
+                    never = growth::maintain(&dir) => match never {},
                 }
                 Ok(())
             };
@@ -693,7 +709,8 @@ mod tests {
 
         for sent in [full, SpecOverrides::default()] {
             let words = std::iter::once("start".into()).chain(sent.to_args());
-            let mut received = Line::try_parse_from(words).unwrap().start.overrides();
+            let start = Line::try_parse_from(words).unwrap().start;
+            let mut received = start.overrides(&start.settings);
             assert!(received.check.take().is_some());
             assert_eq!(format!("{received:?}"), format!("{sent:?}"));
         }
@@ -704,7 +721,8 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let port = format!("--port={}", pontoon_supervisor::free_ports(1).unwrap()[0]);
         let line = Line::parse_from(["start", &port, "--set=restricted-commands=acl,flushal"]);
-        let error = shards::open(dir.path(), None, &line.start.overrides()).unwrap_err();
+        let overrides = line.start.overrides(&line.start.settings);
+        let error = shards::open(dir.path(), None, &overrides).unwrap_err();
         let error = error.to_string();
         assert!(error.contains("unknown command \"flushal\""), "{error}");
     }

@@ -3,10 +3,10 @@
 use std::path::PathBuf;
 use std::sync::OnceLock;
 
-use anyhow::{anyhow, ensure};
+use anyhow::{Context, anyhow, ensure};
 use clap::{Arg, ArgMatches, Command, FromArgMatches};
 
-use pontoon_common::{preflight, telemetry};
+use pontoon_common::{data_dir, fs, preflight, telemetry};
 use pontoon_config as config;
 use pontoon_disk_key as disk_key;
 use pontoon_node as node;
@@ -36,6 +36,9 @@ pub(super) struct Args {
     /// Validate the configuration, and the files and addresses that it names, then exit
     #[arg(long)]
     check: bool,
+    /// Prepare the data directory for the first start of a cluster that has one member, then exit
+    #[arg(long, conflicts_with_all = ["check", "print_config"])]
+    init: bool,
     /// Log format
     #[arg(long, value_enum, default_value_t, env = "PONTOON_LOG_FORMAT")]
     log_format: LogFormat,
@@ -132,6 +135,10 @@ pub(super) fn run(args: Args) -> anyhow::Result<ExitStatus> {
         preflight::log_file(file).map_err(|e| anyhow!("--log-file: {e}"))?;
     }
 
+    if args.init {
+        return init(&config).map(|()| ExitStatus::Yes);
+    }
+
     let findings_for = |purpose| {
         let mut findings = inspect(&config, purpose);
         findings.errors.extend(inspect_extras(&extras));
@@ -148,6 +155,9 @@ pub(super) fn run(args: Args) -> anyhow::Result<ExitStatus> {
 
         let disk_key = disk_key::Source::from_settings(&extras.disk_key, &extras.disk_key_command);
         disk_key::check(&config.data_dir, disk_key.as_ref())?;
+        if let Err(error) = refuse_unprepared(&config) {
+            eprintln!("warning: {error:#}");
+        }
         eprintln!("the configuration of node {} is valid", config.node_id);
         return Ok(ExitStatus::Yes);
     }
@@ -167,8 +177,15 @@ pub(super) fn run(args: Args) -> anyhow::Result<ExitStatus> {
         return Err(source.error(findings.errors).into());
     }
 
-    node::process::prepare(&config)?;
     let id = config.node_id;
+    if let Err(error) = refuse_unprepared(&config) {
+        if args.log_file.is_some() {
+            tracing::error!(id, "node failed: {error:#}");
+        }
+        return Err(error);
+    }
+
+    node::process::prepare(&config)?;
     let shutdown = async {
         if let Err(error) = shutdown_signal().await {
             tracing::error!(%error, "cannot install signal handlers; stopping the node");
@@ -183,6 +200,37 @@ pub(super) fn run(args: Args) -> anyhow::Result<ExitStatus> {
         Err(error) => tracing::error!(id, "node failed: {error:#}"),
     }
     result.map(|()| ExitStatus::Yes)
+}
+
+fn init(config: &config::Node) -> anyhow::Result<()> {
+    let dir = &config.data_dir;
+    let shown = dir.display();
+    ensure!(
+        !data_dir::is_claimed(dir, &config.cluster_id)?,
+        "{shown} is already in use; start the node without --init"
+    );
+
+    data_dir::make_new(dir).with_context(|| format!("cannot prepare {shown}"))?;
+    eprintln!("prepared {shown}; start the node without --init");
+    Ok(())
+}
+
+/// Fails if the node would create a cluster by itself in a directory that is not known to be new.
+/// It has no other member to ask, so a lost disk would look like its first start.
+fn refuse_unprepared(config: &config::Node) -> anyhow::Result<()> {
+    let dir = &config.data_dir;
+    let has = |marker: &str| fs::may_exist(&dir.join(marker));
+    let is_alone = config.bootstrap && config.members.len() == 1;
+    ensure!(
+        !is_alone || has(data_dir::CLUSTER) || has(data_dir::NEW),
+        "{} has no data, so node {id} would create an empty cluster. If the disk is not mounted, \
+         mount it. If the disk was lost, restore a backup or, if the cluster has other members, \
+         start a node with a new id and run pontoon admin replace --old {id} --id NEW. If the \
+         cluster is new, run this command once with --init",
+        dir.display(),
+        id = config.node_id
+    );
+    Ok(())
 }
 
 #[cfg(test)]

@@ -70,12 +70,15 @@ def test_the_right_key_outlasts_a_wrong_one_until_it_is_retired(launch, tmp_path
 def test_a_command_that_generates_keys_is_refused(tmp_path):
     nodes = Nodes(tmp_path, "c-1", [1])
     variables = nodes.variables(1, disk_key_command=GENERATING)
+    pontoon("node", "--init", env=nodes.variables(1))
     for flags in ["--check"], []:
         done = pontoon("node", *flags, env=variables, check=False)
         assert done.returncode == KEY_ERROR and UNSTABLE in done.stderr, done.stderr
 
     dev = ["dev", "--dir", tmp_path / "cluster", "--port", free_port()]
     console = ["console", "--dir", tmp_path / "console", "--listen", f"127.0.0.1:{free_port()}"]
+    pontoon("backup", "keygen", "--out", tmp_path / "master.key")
+    console += ["--master-key", tmp_path / "master.key"]
     for command in [*dev, "--check"], dev, [*console, "--check"]:
         done = pontoon(*command, "--disk-key-command", GENERATING, check=False)
         assert done.returncode != 0 and UNSTABLE in done.stderr, done.stderr

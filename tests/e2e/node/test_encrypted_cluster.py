@@ -186,7 +186,7 @@ def test_restores_and_recoveries_of_encrypted_disks(new_cluster, backup, key, tm
     with MarkedWriter(cluster, first=1 << 20) as late:
         pass
     cluster.stop()
-    backup("restore", "--in-place", cluster.dir)
+    backup("restore", "--in-place", cluster.dir, "--archive-only")
     assert marked_files(cluster.dir / "replaced")
     (cluster.dir / "backup-store.json").unlink()
     cluster.args += ["--disk-key", key]

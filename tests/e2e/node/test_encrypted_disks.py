@@ -347,6 +347,7 @@ def test_a_key_changes_online_and_a_wrong_one_harms_nothing(launch, tmp_path):
 def test_an_earlier_release_does_not_spoil_an_encrypted_node(launch, tmp_path):
     key = write_keys(tmp_path / "disk.key", new_key())
     nodes = Nodes(tmp_path, "c-1", [1])
+    pontoon("node", "--init", env=nodes.variables(1))
     node = nodes.start(launch, 1, disk_key=key)
     wait_for("a write", lambda: nodes.client(1).set("first", 1))
     fill(nodes.client(1), range(50))
@@ -367,6 +368,7 @@ def test_an_earlier_release_does_not_spoil_an_encrypted_node(launch, tmp_path):
 def test_a_lost_data_key_is_corruption(launch, tmp_path):
     key = {"disk_key": write_keys(tmp_path / "disk.key", new_key())}
     nodes = Nodes(tmp_path, "c-1", [1])
+    pontoon("node", "--init", env=nodes.variables(1))
     node = nodes.start(launch, 1, **key)
     wait_for("a write", lambda: nodes.client(1).set("first", 1))
     node.stop()

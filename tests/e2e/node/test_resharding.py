@@ -122,7 +122,7 @@ def test_a_conversion_reports_what_would_fail(launch):
         survey = service.manage("reshard", 3, "--check", "--observe", 1)["survey"]
         return survey["requests"] >= 10 and survey
 
-    with repeating(lambda: client.sunion(KEYS) or client.mget(KEYS)):
+    with repeating(lambda: any(client.mget(KEYS)) or client.get(KEYS[0])):
         survey = wait_for("a survey with requests", observe_some_requests)
     assert not survey["refused"] and 0 < survey["crossing"]["3"] < survey["requests"]
 

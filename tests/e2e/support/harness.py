@@ -201,7 +201,21 @@ class Console:
         self.log = self.dir.with_suffix(".log")
         self.process = None
 
+    def move_master_key(self):
+        """Replaces master.key with a link to another directory, as a disk key requires."""
+        inside, outside = self.dir / "master.key", self.dir.with_suffix(".master-key")
+        if inside.is_symlink():
+            return
+        self.dir.mkdir(mode=0o700, parents=True, exist_ok=True)
+        if inside.exists():
+            inside.rename(outside)
+        else:
+            pontoon("backup", "key", "--out", outside)
+        inside.symlink_to(outside)
+
     def start(self):
+        if "--disk-key" in self.flags and "--master-key" not in self.flags:
+            self.move_master_key()
         args = ["--dir", self.dir, "--listen", f"127.0.0.1:{self.port}", *self.flags]
         with self.log.open("ab") as log:
             command = [BIN, "console", *map(str, args)]
@@ -315,10 +329,10 @@ class Peer:
         self.log = self.dir.with_suffix(".log")
         self.process = None
 
-    def start(self):
+    def start(self, *config_file):
         self.dir.mkdir(exist_ok=True)
-        args = ["--port", self.port, "--bind", "127.0.0.1", "--dir", self.dir, "--save", ""]
-        args += ["--repl-diskless-sync-delay", 0, *self.flags]
+        args = [*config_file, "--port", self.port, "--bind", "127.0.0.1", "--dir", self.dir]
+        args += ["--save", "", "--repl-diskless-sync-delay", 0, *self.flags]
         with self.log.open("ab") as log:
             self.process = subprocess.Popen([self.binary, *map(str, args)], stdout=log, stderr=log)
 

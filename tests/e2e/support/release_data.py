@@ -300,4 +300,7 @@ def unpack(release, name, directory):
     with tarfile.open(release / f"{name}.tar.xz") as archive:
         archive.extraction_filter = getattr(tarfile, "data_filter", None)
         archive.extractall(directory)
+    if name == "console":
+        # The recordings include no keys, and a console that has had one does not generate another.
+        (directory / "master.key").write_text(MASTER_KEY)
     return json.loads((release / f"{name}.json").read_text())

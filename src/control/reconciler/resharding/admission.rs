@@ -4,7 +4,8 @@
 //! The check of the size only saves a futile change. The shards themselves stop a move that would
 //! evict keys.
 
-use std::time::Duration;
+use std::io;
+use std::time::{Duration, Instant};
 
 use pontoon_admin_client::reshard;
 use pontoon_admin_client::resp_client::AdminSession;
@@ -16,6 +17,9 @@ use crate::Wording;
 
 /// How long requests are observed before a conversion, by default.
 pub const SURVEY_TIME: Duration = Duration::from_secs(10);
+/// How long a check is repeated while a shard changes its primary.
+const FAILOVER_TIMEOUT: Duration = Duration::from_secs(10);
+const RETRY_DELAY: Duration = Duration::from_millis(100);
 /// The share of its limit from which a cache counts as evicting, in percent.
 const FULL_PERCENT: u64 = 98;
 
@@ -41,6 +45,41 @@ pub enum Refusal {
     /// Some of the observed requests would fail. Another survey might miss them.
     #[error("{0}")]
     Requests(String),
+    /// A shard has no primary, or has changed it during the check.
+    #[error("{0}")]
+    Interrupted(String),
+}
+
+/// Explains why a request to a shard's primary has failed.
+fn failure(context: &str, error: &io::Error) -> Refusal {
+    let text = format!("{context}: {error}");
+    let reply = error.to_string();
+    let is_passing = ["TRYAGAIN", "LOADING", "CLUSTERDOWN"].map(|code| reply.starts_with(code));
+    if error.kind() == io::ErrorKind::Other && !is_passing.contains(&true) {
+        Refusal::State(text)
+    } else {
+        Refusal::Interrupted(text)
+    }
+}
+
+/// Like [`admit`], but repeats the check after a change of primary, with sessions from `connect`.
+///
+/// # Errors
+/// Returns a reason to show to the user.
+pub async fn admit_through_failovers<F: Future<Output = Vec<Option<AdminSession>>>>(
+    request: Request,
+    connect: impl Fn() -> F,
+) -> Result<Option<Survey>, Refusal> {
+    let mut first_failure = None;
+    loop {
+        let result = admit(request, connect().await).await;
+        if !matches!(result, Err(Refusal::Interrupted(_)))
+            || first_failure.get_or_insert_with(Instant::now).elapsed() >= FAILOVER_TIMEOUT
+        {
+            return result;
+        }
+        tokio::time::sleep(RETRY_DELAY).await;
+    }
 }
 
 /// Checks a request, which can measure every key of the service. `sessions` are on the primaries of
@@ -56,14 +95,15 @@ pub async fn admit(
     for (number, session) in sessions.iter_mut().enumerate() {
         let status = match session {
             Some(open) => reshard::status(open).await,
-            None => Err(std::io::Error::other(
+            None => Err(io::Error::new(
+                io::ErrorKind::NotConnected,
                 "no primary is reachable; check its nodes, and try again",
             )),
         };
         statuses.push(match status {
             // A new shard that cannot start must not prevent the way back.
             Err(_) if request.is_changing && number > 0 => Status::default(),
-            status => status.map_err(|error| Refusal::State(format!("shard {number}: {error}")))?,
+            status => status.map_err(|error| failure(&format!("shard {number}"), &error))?,
         });
     }
     check_data(request, &mut sessions, &statuses).await?;
@@ -73,7 +113,7 @@ pub async fn admit(
         _ => return Ok(None),
     };
     let survey = reshard::survey(session, request.survey_time).await;
-    let mut survey = survey.map_err(|error| Refusal::State(error.to_string()))?;
+    let mut survey = survey.map_err(|error| failure("cannot observe the requests", &error))?;
     survey.crossing.retain(|shards, _| *shards == request.goal);
     if survey.refused.is_empty() || request.is_forced {
         return Ok(Some(survey));
@@ -136,9 +176,9 @@ async fn check_data(
     let mut parts = Vec::new();
     for ((number, session), status) in (0..).zip(sessions).zip(statuses) {
         parts.push(match session.as_mut().filter(|_| status.usage.is_some()) {
-            Some(session) => reshard::measure(session, wanted).await.map_err(|error| {
-                Refusal::State(format!("cannot measure shard {number}: {error}"))
-            })?,
+            Some(session) => reshard::measure(session, wanted)
+                .await
+                .map_err(|error| failure(&format!("cannot measure shard {number}"), &error))?,
             None => unmeasured(number, status, wanted),
         });
     }

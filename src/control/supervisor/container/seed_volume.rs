@@ -55,8 +55,8 @@ impl Container {
     }
 
     /// Creates the data directory in the volume, with the marker file that lets a new single node
-    /// bootstrap immediately. No sync is needed: the node syncs a new directory itself, and losing
-    /// the marker only delays the bootstrap.
+    /// bootstrap. No sync is needed: the node syncs a new directory itself, and refuses to start
+    /// if the marker is lost.
     pub(super) async fn mark_new(&self) -> anyhow::Result<()> {
         let mut archive = tar::Builder::new(Vec::new());
         append_dir(&mut archive, Path::new("data"))?;

@@ -75,6 +75,13 @@ async fn a_single_node_is_marked_as_new_only_on_a_new_empty_volume() {
     start(&cluster_dir.dir).await.unwrap();
     assert_eq!(docker.lock().new_marker_owner, None);
 
+    // The first attempt may have failed between creating the volume and marking it.
+    std::fs::remove_file(cluster_dir.node_dir(1).join(PREPARED_MARKER)).unwrap();
+    docker.lock().is_running = false;
+    docker.lock().volume = Some(BTreeMap::new());
+    start(&cluster_dir.dir).await.unwrap();
+    assert_eq!(docker.lock().new_marker_owner, Some(UID));
+
     // A restored node does not get the `NEW` marker file either, although its volume is new.
     let data = cluster_dir.node_dir(1).join("data");
     std::fs::create_dir_all(&data).unwrap();

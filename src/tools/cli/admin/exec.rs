@@ -6,6 +6,7 @@ use anyhow::{Context, bail};
 use serde_json::{Value as Json, json};
 
 use pontoon_common::input;
+use pontoon_common::printable::one_line;
 use pontoon_resp::Value;
 use pontoon_settings::SETTINGS;
 use pontoon_term::{ExitStatus, Output, print};
@@ -108,6 +109,10 @@ fn text(value: &Value, depth: usize) -> String {
         Value::Simple(text) => text.clone(),
         Value::Error(text) => format!("(error) {text}"),
         Value::Int(n) => n.to_string(),
+        // Any client can put a line break into ACL LOG, SLOWLOG or a key, and so forge an element.
+        Value::Bulk(bytes) | Value::Verbatim(_, bytes) if depth > 0 => {
+            one_line(&String::from_utf8_lossy(bytes))
+        }
         Value::Bulk(bytes) | Value::Verbatim(_, bytes) => {
             String::from_utf8_lossy(bytes).into_owned()
         }

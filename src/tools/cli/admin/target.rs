@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context, anyhow, bail};
 use futures_util::future::join_all;
@@ -19,6 +19,7 @@ use pontoon_proto::{Empty, StatusReply};
 use pontoon_supervisor as supervisor;
 
 const TIMEOUT_MS: u64 = 10_000;
+const ELECTION_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The cluster's location and the admin credentials.
 #[derive(Debug, Clone, clap::Args)]
@@ -245,16 +246,17 @@ impl Cluster {
         statuses
     }
 
-    /// Finds the leader, to which all changes must be sent.
+    /// Finds the leader, to which all changes must be sent. Waits up to --timeout-ms for one that
+    /// serves, unless no node is reachable.
     pub(crate) async fn leader(&self) -> anyhow::Result<Node> {
+        let deadline = Instant::now() + self.timeout;
         let mut statuses = self.query_all().await;
-        // If several nodes claim to lead, the one with the highest term is current.
-        let leader = statuses
-            .nodes
-            .iter()
-            .filter(|(id, n)| n.status.leader == **id)
-            .max_by_key(|(_, n)| n.status.term)
-            .map(|(id, _)| *id);
+        while statuses.is_changing_primary() && Instant::now() < deadline {
+            tokio::time::sleep(ELECTION_POLL_INTERVAL).await;
+            statuses = self.query_all().await;
+        }
+
+        let leader = statuses.leader().map(|node| node.status.id);
         match leader.and_then(|id| statuses.nodes.remove(&id)) {
             Some(node) => Ok(node),
             None => Err(anyhow!("{}", statuses.summary()))
@@ -292,6 +294,20 @@ impl Cluster {
 }
 
 impl ClusterStatus {
+    /// If several nodes claim to lead, the one with the highest term is current.
+    fn leader(&self) -> Option<&Node> {
+        let leaders = self
+            .nodes
+            .values()
+            .filter(|n| n.status.leader == n.status.id);
+        leaders.max_by_key(|node| node.status.term)
+    }
+
+    /// Whether some nodes respond, but none serves as the primary.
+    fn is_changing_primary(&self) -> bool {
+        !self.nodes.is_empty() && self.leader().is_none_or(|node| !node.status.serving)
+    }
+
     /// The primary, if it is serving clients.
     pub(crate) fn serving_primary(&self) -> Option<&Node> {
         let mut nodes = self.nodes.values();

@@ -3,7 +3,7 @@
 //! Invariant: the commands only record the desired key, and then wait. The supervisor does the
 //! work, and continues it after any interruption.
 
-mod replace;
+pub(super) mod replace;
 
 use std::cell::RefCell;
 use std::path::Path;
@@ -59,6 +59,9 @@ pub(super) async fn change(target: &Target, key: Option<&DiskKey>) -> anyhow::Re
     let root = &target.dir()?;
     shards::refuse_shard(root, "--dir")?;
     managed::refuse(root, "use `pontoon service encrypt`")?;
+    if key.is_some() && Cluster::at(root).spec()?.console_port != 0 {
+        crate::console::check::bundled_master_key(root)?;
+    }
     for dir in shards::dirs(root)? {
         encryption::set_key(&dir, key)?;
     }

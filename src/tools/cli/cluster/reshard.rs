@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, anyhow, bail, ensure};
+use futures_util::FutureExt;
 use futures_util::future::join_all;
 use serde_json::json;
 
@@ -66,6 +67,9 @@ pub(crate) struct Args {
     /// Let a cache with an allkeys policy evict the keys that do not fit in their shard
     #[arg(long)]
     evict: bool,
+    /// Do not archive the change; the times until the next full backup may then not be restorable
+    #[arg(long)]
+    without_archive: bool,
 }
 
 pub(super) async fn run(args: &Args) -> anyhow::Result<()> {
@@ -87,7 +91,7 @@ pub(super) async fn run(args: &Args) -> anyhow::Result<()> {
         return Ok(());
     }
 
-    let destination = find_destination(root).await?;
+    let destination = find_destination(args, root).await?;
     let doing = RefCell::new(String::new());
     let work = perform_steps(args, root, destination.as_ref(), &doing);
     let outcome = reported("reshard", || doing.borrow().clone(), work).await;
@@ -146,7 +150,6 @@ async fn open_session(dir: &Path) -> anyhow::Result<AdminSession> {
 
 /// Refuses a change that would fail. Before a conversion, returns the survey of the requests.
 async fn check(args: &Args, root: &Path) -> anyhow::Result<Option<Survey>> {
-    let mut sessions = vec![Some(open_session(root).await.context("shard 0")?)];
     let unfinished = resize::goal(root);
     if unfinished == Some(args.count) && !args.check {
         return Ok(None);
@@ -160,15 +163,14 @@ async fn check(args: &Args, root: &Path) -> anyhow::Result<Option<Survey>> {
         is_changing: unfinished.is_some(),
         wording: WORDING,
     };
-    let others = shards::dirs(root)?.split_off(1);
-    let attempts = join_all(others.iter().map(|dir| open_session(dir))).await;
-    sessions.extend(attempts.into_iter().map(Result::ok));
+    let dirs = &shards::dirs(root)?;
+    let connect = || join_all(dirs.iter().map(|dir| open_session(dir).map(Result::ok)));
 
-    let doing = match sessions.len() {
+    let doing = match dirs.len() {
         1 => format!("observing the requests for {} s", args.observe),
         _ => "measuring the slots".into(),
     };
-    let admitted = resharding::admit(request, sessions);
+    let admitted = resharding::admit_through_failovers(request, connect);
     let survey = reported("reshard", || doing.clone(), admitted).await?;
 
     if let Some(survey) = &survey {
@@ -178,21 +180,30 @@ async fn check(args: &Args, root: &Path) -> anyhow::Result<Option<Survey>> {
     Ok(survey)
 }
 
-/// Returns where the change is archived. Release 0.4.0 needed no access to the store, so a store
-/// that fails before the change starts causes only a warning.
-async fn find_destination(root: &Path) -> anyhow::Result<Option<Destination>> {
-    let destination = Destination::of(root)?;
-    if let Some(found) = &destination
-        && resize::goal(root).is_none()
-        && let Err(error) = found.archive(root).await
-    {
-        eprintln!(
-            "warning: cannot archive to the store of the last backup, so the times from now until \
-             the next full backup may not be restorable: {error:#}"
-        );
+/// Returns where the change is archived. Fails if the service has backups that cannot follow it.
+async fn find_destination(args: &Args, root: &Path) -> anyhow::Result<Option<Destination>> {
+    const OPT_OUT: &str = "pass --without-archive, after which the times until the next full \
+                           backup may not be restorable";
+    if args.without_archive {
         return Ok(None);
     }
-    Ok(destination)
+
+    let Some(destination) = Destination::of(root)? else {
+        ensure!(
+            Cluster::at(root).spec()?.console_port == 0,
+            "the change cannot be archived to the console's backup store; first run `pontoon \
+             backup create --dir {}` with another store, or {OPT_OUT}",
+            root.display()
+        );
+        return Ok(None);
+    };
+
+    if resize::goal(root).is_none()
+        && let Err(error) = destination.archive(root).await
+    {
+        bail!("cannot archive to the store of the last backup: {error:#}; fix that, or {OPT_OUT}");
+    }
+    Ok(Some(destination))
 }
 
 #[derive(Default)]

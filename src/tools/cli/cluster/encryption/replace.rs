@@ -1,5 +1,5 @@
 //! Performs the planner's steps for a cluster without a console, while the encryption of some of
-//! its nodes differs from the desired one.
+//! its nodes differs from the desired one, or while it lacks nodes after a restore.
 //! Invariant: no step restores or stops the cluster.
 
 use std::path::{Path, PathBuf};
@@ -27,7 +27,7 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// What is remembered between the steps.
 #[derive(Default)]
-pub(super) struct Replacer {
+pub(crate) struct Replacer {
     shard: Option<Shard>,
     memory: repair::Memory,
 }
@@ -45,7 +45,7 @@ struct Shard {
 
 impl Replacer {
     /// Takes the next step for shard `number` of the service in `root`, and describes it.
-    pub(super) async fn step(
+    pub(crate) async fn step(
         &mut self,
         root: &Path,
         number: u16,
@@ -79,6 +79,18 @@ impl Replacer {
         let doing = planner::doing(&action);
         let performed = repair::perform(shard, &mut self.memory, observed, &action).await;
         performed.with_context(|| doing.clone()).map(|()| doing)
+    }
+
+    /// Whether the last step concerned the shard of `spec`, which now has the voters of its plan.
+    pub(crate) fn has_all_voters(&self, spec: &Spec) -> bool {
+        let shard = self.shard.as_ref();
+        let shard = shard.filter(|shard| shard.spec.cluster_id == spec.cluster_id);
+        let Some(Ok(status)) = shard.map(Shard::observe) else {
+            return false;
+        };
+
+        let voters = status.nodes.iter().filter(|node| node.voter).count();
+        status.primary.is_some() && voters as u64 >= spec.plan.nodes()
     }
 }
 
