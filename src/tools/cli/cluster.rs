@@ -495,6 +495,11 @@ impl Start {
         let output = self.output;
         let announce = |primary: u64, files: &[StatusFile]| match files {
             _ if self.single_shard => {}
+            // The connection details contain the password.
+            _ if status::prints_to_journal() => tracing::info!(
+                "the cluster is running; `pontoon cluster status --dir {}` prints its URI",
+                dir.display()
+            ),
             [file] => {
                 let text = format!(
                     "The cluster in {} is running; node {primary} is the primary. Ctrl-C stops it.\n{}",

@@ -103,3 +103,20 @@ def test_a_server_that_quotes_auth(failure, new_cluster, new_peer):
 
     shown.append(wait_for("the log line", logs))
     assert [text for text in shown if SECRET in str(text)] == []
+
+
+def test_the_journal_gets_no_connection_details(new_cluster, monkeypatch):
+    # A variable that was only inherited names another file than standard output.
+    monkeypatch.setenv("JOURNAL_STREAM", "1:1")
+    cluster = new_cluster("hobbyist")
+    password = cluster.status()["password"]
+    wait_for("the URI", lambda: password in cluster.log.read_text())
+    cluster.stop()
+
+    cluster.log.write_text("")
+    journal = cluster.log.stat()
+    monkeypatch.setenv("JOURNAL_STREAM", f"{journal.st_dev}:{journal.st_ino}")
+    cluster.start()
+    wait_for("the announcement", lambda: "is running;" in cluster.log.read_text())
+    cluster.stop()
+    assert password not in cluster.log.read_text()

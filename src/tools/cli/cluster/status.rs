@@ -78,6 +78,16 @@ pub(super) fn announce_shards(output: Output, dir: &Path, files: &[StatusFile]) 
     print(output, || lines.join("\n"), || document_of(files));
 }
 
+/// Whether standard output is systemd's journal. Child processes inherit `JOURNAL_STREAM`, so the
+/// device and inode in it must match too.
+pub(super) fn prints_to_journal() -> bool {
+    let Ok(stream) = std::env::var("JOURNAL_STREAM") else {
+        return false;
+    };
+    rustix::fs::fstat(std::io::stdout())
+        .is_ok_and(|output| stream == format!("{}:{}", output.st_dev, output.st_ino))
+}
+
 fn connection_text(files: &[StatusFile]) -> String {
     match files {
         [only] => only.text(),
