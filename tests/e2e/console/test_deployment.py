@@ -124,6 +124,11 @@ def test_systemd_never_stops_restarting(name):
     assert unit["Unit"].get("StartLimitIntervalSec") == "0"
 
 
+@pytest.mark.parametrize("name", ["console", "node"])
+def test_systemd_starts_nodes_after_the_clock_is_set(name):
+    assert "time-sync.target" in systemd_unit(name)["Unit"]["After"].split()
+
+
 def test_systemd_lets_the_console_listen_on_ports_53_and_80():
     service = systemd_unit("console")["Service"]
     assert service.get("AmbientCapabilities") == "CAP_NET_BIND_SERVICE"
