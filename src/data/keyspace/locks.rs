@@ -9,8 +9,11 @@
 //!
 //! Invariant: a locked key is not changed, expired, evicted or cooled.
 
+use std::collections::hash_map::Entry;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::ops::Bound;
+
+use smallvec::SmallVec;
 
 use pontoon_common::fault_injection;
 
@@ -34,6 +37,9 @@ const MASKED_KEYS_MAX: usize = 16 * 1024;
 /// The start of the name of a prefix lock. Intents store such names, so it never changes.
 const PREFIX_MARK: &[u8] = b"\0\xffprefix\xff\0";
 
+/// A transaction copies each of its keys many times, so a short one needs no allocation.
+type Name = SmallVec<[u8; 24]>;
+
 /// The name of the lock on all keys that start with `prefix`.
 pub fn prefix_lock(prefix: &[u8]) -> Vec<u8> {
     [PREFIX_MARK, prefix].concat()
@@ -52,7 +58,7 @@ pub enum Mode {
 /// Keys, each with the strongest mode in which it is needed.
 #[derive(Debug, Clone, Default)]
 pub struct KeySet {
-    modes: BTreeMap<Box<[u8]>, Mode>,
+    modes: BTreeMap<Name, Mode>,
     bytes: usize,
 }
 
@@ -62,7 +68,7 @@ impl KeySet {
             *known = mode.max(*known);
         } else {
             self.bytes += key.len() + ENTRY_OVERHEAD;
-            self.modes.insert(key.into(), mode);
+            self.modes.insert(Name::from_slice(key), mode);
         }
     }
 
@@ -131,7 +137,7 @@ impl Holders {
 
 #[derive(Default)]
 pub struct Locks {
-    keys: HashMap<Box<[u8]>, Holders>,
+    keys: HashMap<Name, Holders>,
     /// The prefixes of the prefix locks among `keys`.
     prefixes: BTreeSet<Box<[u8]>>,
     /// The stored intents that have changes.
@@ -302,10 +308,14 @@ impl Locks {
 
     fn update(&mut self, key: &[u8], change: impl FnOnce(&mut Holders)) {
         let bytes = key.len() + ENTRY_OVERHEAD;
-        let holders = self.keys.entry(key.into()).or_insert_with(|| {
-            self.bytes += bytes;
-            Holders::default()
-        });
+        let mut entry = match self.keys.entry(Name::from_slice(key)) {
+            Entry::Occupied(entry) => entry,
+            Entry::Vacant(entry) => {
+                self.bytes += bytes;
+                entry.insert_entry(Holders::default())
+            }
+        };
+        let holders = entry.get_mut();
         change(holders);
 
         if let Some(prefix) = key.strip_prefix(PREFIX_MARK) {
@@ -316,7 +326,7 @@ impl Locks {
             }
         }
         if *holders == Holders::default() {
-            self.keys.remove(key);
+            entry.remove();
             self.bytes -= bytes;
         }
         if self.keys.is_empty() {
