@@ -346,6 +346,8 @@ def capacity() -> None:
         for count, commands in (3, ["get", "set"]), (6, ["get"]):
             with running(count) as many:
                 many.wait_spread()
+                # `order` measures what this setting costs.
+                many.client().config_set("ordered-writes", "no")
                 fill(many, "key:")
                 for command in commands:
                     runs = [functools.partial(microseconds, s, command) for s in (many, one)]
@@ -417,6 +419,7 @@ def order() -> None:
     loads = {
         "SET in pipelines of 16": (16, ["SET", key, "value"]),
         "the same on 100 keys": (16, ["-r", "100", "SET", key, "value"]),
+        "GET in pipelines of 16": (16, ["GET", key]),
         "MSET of ten keys": (1, ["MSET", *[key, "value"] * 10]),
         "MGET of ten keys": (1, ["MGET", *[key] * 10]),
     }

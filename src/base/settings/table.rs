@@ -78,8 +78,8 @@ pub const SETTINGS: &[Setting] = &[
         default: "yes",
         group: DURABILITY,
         label: "Ordered writes across shards",
-        about: "Keep the writes of a pipeline in order, and commands such as MSET atomic, even if \
-                their keys are on different shards; turning this off is faster",
+        about: "Keep the requests of a pipeline in order, and commands such as MSET atomic, even \
+                if their keys are on different shards; turning this off is faster",
         ..PONTOON
     },
     Setting {

@@ -414,6 +414,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
         if len > 0 {
             self.requeued = None;
             self.release_input(len);
+            if let Some(router) = &mut self.router {
+                router.note_consumed(len);
+            }
         }
     }
 

@@ -1,4 +1,4 @@
-"""By default, commands over several shards are atomic, and a pipeline's writes keep their order."""
+"""By default, commands over several shards are atomic, and a pipeline keeps its order."""
 
 import contextlib
 
@@ -37,6 +37,12 @@ def connection(service):
 
 def send(connection, requests):
     connection.write(b"".join(encode(*request.split()) for request in requests))
+
+
+def send_stalled(connection, requests):
+    """Returns once the node has the requests, which the reply to one that joins no batch shows."""
+    send(connection, [f"PFCOUNT {{{FAR}}}marker", *requests])
+    assert connection.reply() == ":0"
 
 
 def crossings(client):
@@ -85,10 +91,31 @@ def test_no_write_overtakes_one_for_a_stalled_shard(service, connection, repeats
     observer = service.shards[2].client()
     with suspended(service.shards[1]):
         requests = [f"INCR {MIDDLE}", f"RPUSH {FAR} job"] * repeats
-        send(connection, [f"GET {FAR}", *requests])
-        assert connection.reply() is None
+        send_stalled(connection, requests)
         assert observer.llen(FAR) == 0
     assert [connection.reply() for _ in requests][-2:] == [f":{repeats}"] * 2
+
+
+@pytest.mark.parametrize("repeats", [1, 4], ids=["single", "batch"])
+def test_no_read_overtakes_one_for_a_stalled_shard(service, connection, repeats):
+    writer = service.shards[2].client()
+    with suspended(service.shards[1]):
+        requests = [f"GET {MIDDLE}", f"GET {FAR}"] * repeats
+        send_stalled(connection, requests)
+        writer.set(FAR, "later")
+    assert [connection.reply() for _ in requests] == [None, "later"] * repeats
+
+
+def test_reads_leave_batches_after_large_replies(service, connection):
+    client = service.client()
+    value = "x" * (1 << 20)
+    client.mset(dict.fromkeys(KEYS, value))
+    before = crossings(client)
+
+    for _ in range(2):
+        send(connection, [f"GET {key}" for key in KEYS * 3])
+        assert all(connection.reply() == value for _ in KEYS * 3)
+    assert crossings(client) == before + 1
 
 
 def test_a_full_shard_refuses_a_whole_mset_but_only_its_own_writes(service, connection):

@@ -14,7 +14,8 @@ import pytest
 from redis.exceptions import OutOfMemoryError, ResponseError
 
 from harness import Cluster, wait_for
-from resp import Connections
+from resp import Connections, encode
+from shards import KEYS, Sharded
 
 pytestmark = [pytest.mark.heavy, pytest.mark.long_lease]
 
@@ -246,3 +247,20 @@ def test_subscriptions_are_counted_after_a_switchover(new_cluster):
         wait_for("the subscribers to move", lambda: len(subscriber_memory()) == 20)
         assert min(subscriber_memory()) > 2 * 60_000
         assert clients_memory(old) > 20 * (60_000 + 40_000)
+
+
+@pytest.mark.long
+def test_a_pipeline_over_shards_can_read_more_than_their_memory(tmp_path):
+    value = "x" * (4 * MIB)
+    service = Sharded(tmp_path / "service", "hobbyist", 3, FLAGS)
+    with contextlib.ExitStack() as stack:
+        stack.callback(service.stop)
+        service.start()
+        connections = stack.enter_context(contextlib.closing(Connections(service)))
+        connection = connections.open(service.primary())
+        assert [connection.call("SET", key, value) for key in KEYS] == ["+OK"] * 3
+
+        keys = KEYS * 40
+        connection.write(b"".join(encode("GET", key) for key in keys))
+        assert all(connection.reply() == value for _ in keys)
+        assert max(peak_mib(shard.primary()) for shard in service.shards) < LIMIT_MIB

@@ -63,9 +63,14 @@ class Teller(Connection):
 
     def ask(self, *commands):
         """Sends a pipeline, and returns its last reply."""
+        return self.ask_all(*commands)[-1]
+
+    def ask_all(self, *commands):
         self.write(b"".join(encode(*command) for command in commands))
+        replies = []
         for _ in commands:
             reply = self.reply()
+            replies.append(reply)
             if reply == CLOSED or str(reply).startswith("-UNKNOWNOUTCOME"):
                 raise ConnectionError(reply)
             is_error = str(reply).startswith("-")
@@ -75,7 +80,7 @@ class Teller(Connection):
                 self.refusals.add(reply)
         if is_error:
             raise Aborted
-        return reply
+        return replies
 
     def execute(self, commands):
         # If MULTI were rejected within the pipeline, the commands would run by themselves.

@@ -40,6 +40,9 @@ def chain_clients(chain):
     def read(teller, _):
         backwards = [int(teller.ask(["GET", key]) or 0) for key in reversed(chain[-3:])]
         assert backwards == sorted(backwards), backwards
+        replies = teller.ask_all(*(["GET", key] for key in reversed(chain)))
+        pipelined = [int(reply or 0) for reply in replies]
+        assert pipelined == sorted(pipelined), pipelined
         together = [int(value or 0) for value in teller.ask(["MGET", *chain])]
         assert together == sorted(together, reverse=True), together
 

@@ -1240,7 +1240,7 @@ spec:
                       rule: self.matches(r'^([Ag$lshzxeKEtmdn]*)$')
                   orderedWrites:
                     description: >-
-                      Keep the writes of a pipeline in order, and commands such as MSET atomic, even
+                      Keep the requests of a pipeline in order, and commands such as MSET atomic, even
                       if their keys are on different shards; turning this off is faster. The default is
                       true.
                     type: boolean

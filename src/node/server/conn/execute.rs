@@ -166,7 +166,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
     }
 
     /// Leaves the requests in the input buffer for a later turn.
-    fn postpone_requests(&mut self, requests: &Pipeline) {
+    pub(super) fn postpone_requests(&mut self, requests: &Pipeline) {
         requests.finish(&mut self.parser, 0);
         self.input_unexamined = true;
     }

@@ -51,22 +51,25 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
         let Some(router) = &mut self.router else {
             return false;
         };
-        let batch = router.find_batch(&self.session, requests.targets());
-        if batch.is_none() && !requests.are_all_remote {
+        if let Some(batch) = router.find_batch(&self.session, requests.targets()) {
+            let bytes = Bytes::copy_from_slice(&self.input[..batch.len]);
+            let targets = requests.targets().map(|(target, _)| target);
+            let commands = targets.zip(requests.shared_words(bytes)).take(batch.count);
+            router.queue_batch(&mut self.session, batch, commands);
+
+            self.replies.begin_turn();
+            self.replies.mark_routed();
+            self.postpone_requests(requests);
+            self.count_blocked(false);
+            return true;
+        }
+        if !requests.are_all_remote {
             return false;
         }
 
         self.replies.begin_turn();
         let mut consumed = 0;
-        if let Some((count, len)) = batch {
-            let bytes = Bytes::copy_from_slice(&self.input[..len]);
-            let writes = requests.targets().map(|(target, _)| target);
-            let writes = writes.zip(requests.shared_words(bytes)).take(count);
-            router.queue_batch(&mut self.session, writes, len);
-            self.replies.mark_routed();
-            consumed = len;
-        }
-        for (target, len) in requests.targets().filter(|_| batch.is_none()) {
+        for (target, len) in requests.targets() {
             let range = consumed..consumed + len;
             if !router.forward(&mut self.session, &self.replies, target, range) {
                 break;
@@ -97,7 +100,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
             && !self.session.client.operator
             && !shards::speaks_cluster(&self.server, &self.session)
         {
-            // The first write for another shard must already wait for the local ones.
+            // The first request for another shard must already wait for the local ones.
             self.router = Router::new(&self.server, core);
         }
     }
@@ -132,7 +135,13 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
             .store(router.is_blocked(), Relaxed);
         if had_procedure {
             let is_blocked = router.is_blocked() || self.blocked.is_some();
+            let batch_len = router.take_answered_batch();
             self.count_blocked(is_blocked);
+            if batch_len > 0 {
+                self.parser.restart();
+                self.has_backlog |= std::mem::take(&mut self.input_unexamined);
+                self.finish_requests(batch_len, Instant::now());
+            }
         }
         has_replies
     }

@@ -3,7 +3,7 @@
 //! The node of the client's connection is the *coordinator*. It takes the `request`, gives each
 //! command a `placement`, and commits all as one `transaction`. A command that needs keys of
 //! several shards at once runs by `borrowing` their values. A `script` sends each of its commands
-//! to its keys, also to those that are `undeclared`. A `batch` commits pipelined writes together.
+//! to its keys, also to those that are `undeclared`. A `batch` runs pipelined requests together.
 //!
 //! Invariants: the coordinator has no state that recovery needs. A request that is refused has
 //! changed nothing, and one whose outcome is unknown closes the connection.

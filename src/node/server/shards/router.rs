@@ -7,7 +7,7 @@
 //! - Most are passed on unchanged (`forwarding`).
 //! - Others are divided into parts whose replies are merged (`plan`, `merge`).
 //! - One that needs several steps is answered by a `procedure`.
-//! - Consecutive writes that often change their shard run together, as a `batch`.
+//! - Consecutive requests that often change their shard run together, as a `batch`.
 //!
 //! A routed session is tied to one version of the slot map. Once its shard has another, it declines
 //! all further requests, and the router sends them again, one at a time, by the new map.
@@ -141,14 +141,15 @@ pub(crate) struct Router {
     retry_timer: Option<Pin<Box<Sleep>>>,
     cork: Cork,
     tracking: tracking::State,
+    batches: batch::State,
 
     // The state of `order`.
     /// No request may run until the pending ones are answered.
     must_drain: bool,
     /// No request may run until all earlier ones are answered, including the local ones.
     awaits_replies: bool,
-    /// What the requests have used since the client last had none without an answer.
-    unanswered: order::Access,
+    /// The shards of the requests since the client last had none without an answer.
+    unanswered: order::ShardSet,
     /// A pending request has a part for this shard, which no local request may overtake.
     has_own_part: bool,
     /// The shard of the pending requests that may publish messages.
@@ -187,9 +188,10 @@ impl Router {
             retry_timer: None,
             cork: Cork::default(),
             tracking: tracking::State::default(),
+            batches: batch::State::default(),
             must_drain: false,
             awaits_replies: false,
-            unanswered: order::Access::default(),
+            unanswered: 0,
             has_own_part: false,
             publisher: None,
             may_forward: false,
@@ -480,6 +482,9 @@ impl Router {
                 replies.give_up()
             }
             Some(mut reply) => {
+                if self.pending.is_empty() {
+                    self.batches.note_reply(reply.len());
+                }
                 let len = if request.is_silent { 0 } else { reply.len() };
                 replies.complete_routed(&mut reply, len);
             }

@@ -3,8 +3,8 @@
 //! Invariants:
 //! - The requests for one slot run in the client's order.
 //! - The pending requests that may publish messages are all on one shard.
-//! - With `ordered-writes`, the unanswered requests are all on one shard, unless all only read. A
-//!   `batch` of writes counts as one request.
+//! - With `ordered-writes`, the unanswered requests are all on one shard. A `batch` counts as one
+//!   request. Reads are ordered too, or they could show another client's writes out of order.
 
 use pontoon_common::fault_injection;
 use pontoon_engine::EngineState;
@@ -22,21 +22,8 @@ use crate::shards::scripts::each_command;
 const PENDING_MAX: usize = 1024;
 const PENDING_BYTES_MAX: usize = 1 << 20;
 
-/// The shards that some requests use, as one bit each, and whether any of them may write.
-#[derive(Clone, Copy, Default)]
-pub(super) struct Access {
-    shards: u16,
-    writes: bool,
-}
-
-impl Access {
-    fn join(self, other: Access) -> Access {
-        Access {
-            shards: self.shards | other.shards,
-            writes: self.writes || other.writes,
-        }
-    }
-}
+/// Shards, as one bit each.
+pub(super) type ShardSet = u16;
 
 impl Router {
     #[inline]
@@ -62,25 +49,20 @@ impl Router {
     /// Like [`Router::admit`], for a request that can take the fast path.
     #[inline]
     pub(super) fn admit_target(&mut self, target: Target, replies: &PendingReplies) -> bool {
-        let access = Access {
-            shards: 1 << self.map.owner(target.slot),
-            writes: !target.spec.has(Flags::READONLY),
-        };
-        self.admit(access, replies)
+        self.admit(1 << self.map.owner(target.slot), replies)
     }
 
-    /// Counts a request among the unanswered ones, unless it could overtake one of those.
+    /// Counts a request for `shards` among the unanswered ones, unless it could overtake one.
     #[inline]
-    fn admit(&mut self, access: Access, replies: &PendingReplies) -> bool {
-        if !replies.has_held() || self.unanswered.shards == 0 {
-            self.unanswered = access;
+    fn admit(&mut self, shards: ShardSet, replies: &PendingReplies) -> bool {
+        if !replies.has_held() || self.unanswered == 0 {
+            self.unanswered = shards;
             return true;
         }
 
-        let all = self.unanswered.join(access);
-        let is_admitted = !all.writes
-            || all.shards.is_power_of_two()
-            || access.shards == 0
+        let all = self.unanswered | shards;
+        let is_admitted = all.is_power_of_two()
+            || shards == 0
             || !self.server.live.orders_writes()
             || fault_injection::is("router-reorders");
         if is_admitted {
@@ -104,8 +86,8 @@ impl Router {
             return true;
         }
 
-        let access = self.access_of_request(session, spec, args);
-        self.awaits_replies = !self.admit(access, replies);
+        let shards = self.shards_of_request(session, spec, args);
+        self.awaits_replies = !self.admit(shards, replies);
         self.awaits_replies
     }
 
@@ -152,27 +134,22 @@ impl Router {
         self.must_drain
     }
 
-    fn access_of_request(&self, session: &Session, spec: &Spec, args: Args<'_>) -> Access {
-        let mut access = Access::default();
+    fn shards_of_request(&self, session: &Session, spec: &Spec, args: Args<'_>) -> ShardSet {
+        let mut shards = 0;
         if session.multi.is_none() || spec.control == Control::Exec {
             each_command(session, spec, args, |spec, args| {
-                access = access.join(self.access_of_command(spec, args));
+                shards |= self.shards_of_command(spec, args);
             });
         }
-        access
+        shards
     }
 
-    fn access_of_command(&self, spec: &Spec, args: Args<'_>) -> Access {
-        let may_write = Flags::WRITE.union(Flags::NO_MANDATORY_KEYS);
-        let writes = spec.has(may_write) && !spec.has(Flags::READONLY);
-
+    fn shards_of_command(&self, spec: &Spec, args: Args<'_>) -> ShardSet {
         // A script without keys can use any.
-        let is_unbounded = spec.has(may_write) || spec.spans_all_shards();
-        let without_keys = if is_unbounded { u16::MAX } else { 0 };
+        let is_unbounded =
+            spec.has(Flags::WRITE.union(Flags::NO_MANDATORY_KEYS)) || spec.spans_all_shards();
+        let without_keys = if is_unbounded { ShardSet::MAX } else { 0 };
         let bits = slots::of_keys(spec, args).map(|slot| 1_u16 << self.map.owner(slot));
-        Access {
-            shards: bits.reduce(|all, bit| all | bit).unwrap_or(without_keys),
-            writes,
-        }
+        bits.reduce(|all, bit| all | bit).unwrap_or(without_keys)
     }
 }

@@ -108,11 +108,6 @@ impl Caller {
         Ok(())
     }
 
-    /// Records that a batch has met locked keys.
-    pub(crate) fn note_conflict(&self) {
-        self.sessions.lock().conflict_at = Some(Instant::now());
-    }
-
     /// Changes the client's database when the procedure ends.
     pub(crate) fn select(&self, db: u32) {
         self.status.lock().selected = Some(db);

@@ -6,8 +6,6 @@
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
-use tokio::time::Instant;
-
 use pontoon_engine::command::tracking::Options;
 use pontoon_keyspace::shard::SlotMap;
 use pontoon_resp::Proto;
@@ -32,8 +30,6 @@ pub(super) struct Sessions {
     /// The client's writes may be acknowledged before their commit.
     pub is_async: bool,
     pub upstreams: Vec<Upstream>,
-    /// When a batch of the client has last met locked keys.
-    pub conflict_at: Option<Instant>,
 }
 
 impl Sessions {
@@ -50,7 +46,6 @@ impl Sessions {
             db: 0,
             is_async: false,
             upstreams: Vec::new(),
-            conflict_at: None,
         }
     }
 
