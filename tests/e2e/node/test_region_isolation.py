@@ -158,9 +158,9 @@ def start_transfers(stack, service, tolerated=()):
     return Loops(stack, [lambda each=each: transfer(client, each) for each in WRITERS], tolerated)
 
 
-def start_checks(stack, service, tolerated=(), checks=CHECKS):
+def start_checks(stack, service, tolerated=()):
     client = service.client()
-    return Loops(stack, [lambda check=check: check(client) for check in checks], tolerated)
+    return Loops(stack, [lambda check=check: check(client) for check in CHECKS], tolerated)
 
 
 def wait_progress(standby, count=20):
@@ -313,10 +313,7 @@ def test_reads_see_whole_transactions_through_failovers_and_promotions(launch, s
         first, second, _ = counters(0)
         assert int(client.get(first)) <= int(replica.get(second))
 
-    # At a source, MGET is not atomic across shards.
-    loops.pop().stop()
-    atomic = [check for check in CHECKS if check is not check_mget]
-    loops += [start_checks(stack, service, errors, atomic) for service in (east, west)]
+    loops.append(start_checks(stack, east, errors))
     for source, standby in [(west, east), (east, west)]:
         dev("promote", source)
         wait_checks(standby)

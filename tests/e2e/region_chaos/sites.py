@@ -84,11 +84,16 @@ class Site:
         return copy
 
     def roll_back(self, copy):
-        """Puts a copy in the place of the stopped region's directory, and keeps the logs."""
+        """Gives the stopped region's directory the contents of a copy, and keeps the logs."""
         discarded = self.root.with_name(f"{self.name}-discarded")
         shutil.rmtree(discarded, ignore_errors=True)
-        self.root.rename(discarded)
-        copy.rename(self.root)
+        discarded.mkdir()
+
+        # The directory itself stays, as in a snapshot's rollback. A console would refuse a copy.
+        for origin, target in (self.root, discarded), (copy, self.root):
+            for path in list(origin.iterdir()):
+                path.rename(target / path.name)
+        copy.rmdir()
 
 
 class DevSite(Site):

@@ -214,7 +214,8 @@ class Console:
         inside.symlink_to(outside)
 
     def start(self):
-        if "--disk-key" in self.flags and "--master-key" not in self.flags:
+        has_disk_key = "--disk-key" in self.flags or "--disk-key-command" in self.flags
+        if has_disk_key and "--master-key" not in self.flags:
             self.move_master_key()
         args = ["--dir", self.dir, "--listen", f"127.0.0.1:{self.port}", *self.flags]
         with self.log.open("ab") as log:

@@ -78,8 +78,10 @@ def test_shards_are_upgraded_node_by_node(supervisor, tmp_path, request):
             number += 100
             shard.command("CONFIG", "SET", "lfu-log-factor", number)
             assert str(number) in other.command("CONFIG", "GET", "lfu-log-factor")
-            shard.client().mset(dict.fromkeys(KEYS, number))
-            assert other.client().mget(KEYS) == [b"%d" % number] * 3
+            # MSET and MGET are transactions, which release 0.4.0 does not have.
+            for key in KEYS:
+                shard.client().set(key, number)
+                assert other.client().get(key) == b"%d" % number
         writer.wait_for_writes(20)
 
     # The controller of each release asks a shard of the other.
@@ -105,6 +107,9 @@ def test_shards_are_upgraded_node_by_node(supervisor, tmp_path, request):
         service.start()
     wait_for("the admin keys to be withdrawn", lambda: not service.admin_keys())
     assert_shards_cooperate(0)
+    for shard, other in itertools.permutations(service.shards):
+        wait_for("a transaction", lambda s=shard: s.client().mset(dict.fromkeys(KEYS, s.port())))
+        assert other.client().mget(KEYS) == [b"%d" % shard.port()] * 3
 
     writer.stop()
     reads = service.client().pipeline(transaction=False)

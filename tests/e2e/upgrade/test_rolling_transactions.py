@@ -32,7 +32,8 @@ def assert_refused(shard, refusal):
 
     # Only an outage is retried. A success fails the test at once.
     wait_for("the refusal", is_refused)
-    assert shard.client().mget(KEYS) == [None, None]
+    # An MGET across shards would be a transaction too.
+    assert [shard.client().get(key) for key in KEYS] == [None, None]
 
 
 @needs_release("0.4.0")
