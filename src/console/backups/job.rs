@@ -8,13 +8,14 @@ use async_trait::async_trait;
 use pontoon_backup::job::{Job, Owner, connect_sources};
 use pontoon_backup::manifest::{Kind, Manifest};
 use pontoon_backup::schedule::{Base, ranked_sources};
-use pontoon_backup::{Client, events};
+use pontoon_backup::{Client, events, settings};
 use pontoon_console_db::ARCHIVED;
 use pontoon_console_provisioning::backup::Backup;
 use pontoon_console_provisioning::provider::Deployment;
 use pontoon_console_provisioning::{Error, now_ms};
 use pontoon_console_service_state::admin_client;
 use pontoon_control::model::Node;
+use pontoon_supervisor::SavedSettings;
 
 use crate::backups::{Backups, UNVERIFIED, ensure_on};
 use crate::schedule::PRUNE_DUE;
@@ -56,6 +57,10 @@ impl Backups {
         let repository = self.open_repository(id, cluster, true).await?;
         self.claim(id, &repository).await?;
         self.record_archives(id, &repository).await?;
+        // A cluster that bundles this console may have been started with `--set`.
+        let saved = SavedSettings::read(&self.cluster_dir(id)?, &[], &[])?;
+        settings::record(&repository, &saved.inherited()).await?;
+
         let timelines = self.store.timelines(id)?;
         let timeline = timelines.iter().find(|(name, _)| name == cluster);
 

@@ -28,6 +28,9 @@ const ARCHIVED: &str = "archived";
 /// The marker file in a replaced cluster's directory which suspends its grace period, because its
 /// disks may hold the only copy of some writes.
 const KEPT: &str = "kept";
+/// The file in the directory of a replaced shard 0 that has the cluster IDs of all shards of its
+/// time, one on each line.
+const SHARD_IDS: &str = "shard-ids";
 /// How often [`next_archived`] looks for the marker [`ARCHIVED`].
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -119,6 +122,27 @@ pub fn keep(dir: &Path) -> anyhow::Result<PathBuf> {
 /// Whether [`keep`] has returned this directory.
 pub fn is_kept(kept: &Path) -> bool {
     kept.join(KEPT).exists()
+}
+
+/// Records the cluster IDs of the shards in `root`, which a restore is about to replace. Their
+/// archives may not list all of them.
+pub fn record_shards(root: &Path, ids: &[String]) -> anyhow::Result<()> {
+    let [first, _, ..] = ids else {
+        return Ok(());
+    };
+
+    let kept = path(root, first);
+    std::fs::create_dir_all(&kept).with_context(|| kept.display().to_string())?;
+    replace(&kept.join(SHARD_IDS), ids.join("\n").as_bytes(), true)
+}
+
+/// Returns what [`record_shards`] has recorded for the shard 0 with the ID `first`, if anything.
+pub fn shards_of(root: &Path, first: &str) -> anyhow::Result<Vec<String>> {
+    let file = path(root, first).join(SHARD_IDS);
+    match std::fs::read_to_string(&file) {
+        Ok(text) => Ok(text.lines().map(String::from).collect()),
+        Err(error) => unless_missing(Err(error), &file).map(|()| Vec::new()),
+    }
 }
 
 /// Whether `kept`, a directory below `replaced/`, is the whole directory of a removed shard. Only

@@ -25,6 +25,32 @@ const TRANSIENT: [&str; 6] = [
     "tiered",
 ];
 
+/// The keys that a fork does not inherit, because they name the original's identity, addresses or
+/// files.
+const NOT_INHERITED: [&str; 21] = [
+    "node_id",
+    "cluster_id",
+    "role",
+    "data_dir",
+    "client_addr",
+    "announced",
+    "tls_cert",
+    "tls_key",
+    "peer_addr",
+    "peer_cert",
+    "peer_key",
+    "peer_ca",
+    "members",
+    "bootstrap",
+    "password",
+    "password_file",
+    "metrics_addr",
+    "proxy_key_file",
+    "service_endpoint",
+    "replica_endpoint",
+    "shard_directory",
+];
+
 type Settings = Vec<(String, String)>;
 
 /// The saved overrides of a service, and the changes that one start makes to them.
@@ -79,6 +105,13 @@ impl SavedSettings {
     /// The overrides of this start.
     pub fn wanted(&self) -> &[(String, String)] {
         &self.wanted
+    }
+
+    /// The saved overrides that a fork of the service gets.
+    pub fn inherited(mut self) -> Vec<(String, String)> {
+        self.saved
+            .retain(|(key, _)| !NOT_INHERITED.contains(&key.as_str()));
+        self.saved
     }
 
     /// Saves the overrides for later starts. The caller must hold the cluster's lock.

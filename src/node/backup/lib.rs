@@ -10,6 +10,7 @@
 //! - `writer` and `continuity` prevent a copy of a cluster from writing to the original's archive.
 //! - `inventory` and `findings` describe what an archive holds, and which files are damaged.
 //! - `encryption` tells whether the disks of the service that was backed up are encrypted.
+//! - `settings` keeps the configuration keys that a fork inherits.
 //! - `repair` keeps two intact copies of each file.
 //! - `history` chooses the timeline of a restore, `chain` its files, and `restore` reads them.
 //! - `schedule`, `job`, `retention` and `events` are the backup management that the console and the
@@ -46,6 +47,7 @@ pub mod retention;
 pub mod rules;
 pub mod schedule;
 pub mod scratch;
+pub mod settings;
 pub mod shards;
 mod source;
 pub mod spool;

@@ -360,6 +360,17 @@ impl Repository {
         Ok(())
     }
 
+    /// Fails if no backup file and manifest can be added to the archive.
+    pub(crate) async fn check_writable(&self) -> Result<(), Error> {
+        conditional::check_store(self).await?;
+        for name in ["part/write-probe", "manifest/write-probe"] {
+            self.touch(name).await?;
+            // A store may forbid deletions, and readers ignore the object.
+            let _ = self.delete_named(name).await;
+        }
+        Ok(())
+    }
+
     /// Lists the objects in one of the archive's directories. Folder markers and the content of
     /// subdirectories are left out, because other programs create them.
     pub(crate) async fn list(&self, directory: &str) -> Result<Vec<ObjectMeta>, Error> {

@@ -28,6 +28,14 @@ pub struct Claim {
     pub location: String,
 }
 
+impl Claim {
+    /// Whether both claims name one directory. The identity alone does not prove that, because two
+    /// directories can be created at the same time.
+    pub fn is_same_directory(&self, other: &Claim) -> bool {
+        self.writer == other.writer && self.location == other.location
+    }
+}
+
 /// A text that identifies `dir`, and differs for each copy of it.
 pub fn identity(dir: &Path) -> Result<String, Error> {
     let metadata = dir.metadata();
@@ -56,12 +64,18 @@ fn store_identity(repository: &Repository) -> Result<Option<String>, Error> {
 
 /// Reads the archive's writer. Returns `None` if it has none yet, or is itself a copy.
 pub async fn recorded(repository: &Repository) -> Result<Option<Claim>, Error> {
-    let recorded = match repository.kept(NAME).await {
-        Err(Error::Store(object_store::Error::NotFound { .. })) => return Ok(None),
-        read => serde_json::from_slice::<Claim>(&read?),
+    let Some(recorded) = last(repository).await? else {
+        return Ok(None);
     };
-    let recorded = recorded.map_err(|error| Error::Io(NAME.into(), error.into()))?;
     Ok((recorded.store == store_identity(repository)?).then_some(recorded))
+}
+
+/// Reads the archive's last writer, which may have written to the store that this one is a copy of.
+pub async fn last(repository: &Repository) -> Result<Option<Claim>, Error> {
+    match repository.kept(NAME).await {
+        Err(Error::Store(object_store::Error::NotFound { .. })) => Ok(None),
+        read => serde_json::from_slice(&read?).map_err(|e| Error::Io(NAME.into(), e.into())),
+    }
 }
 
 /// Checks that the cluster in `dir` is the archive's recorded writer. If the archive has no writer

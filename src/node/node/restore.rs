@@ -35,6 +35,7 @@ use pontoon_wal::{Entry, Id};
 
 pub use capacity::Capacity;
 pub use pontoon_engine::region::restored::Rejoin;
+pub use rules::last_rules;
 
 /// The node that a restore creates: the only voter of a new cluster.
 #[derive(Clone)]

@@ -77,6 +77,12 @@ impl StoppedNode {
         Ok(self.stored_digest)
     }
 
+    /// Fails if [`Self::archive`] would fail for a reason that is known in advance. Unlike that
+    /// method, this lets the node run again.
+    pub async fn check_archive(&self, repository: &Repository) -> anyhow::Result<()> {
+        offline::check(repository, &self.log, self.last()).await
+    }
+
     /// Archives the log entries that the archive lacks, without reading the store. This suits a
     /// witness, whose store has no data. Fails if the log cannot continue the archive.
     pub async fn archive_log(&self, repository: &Repository) -> anyhow::Result<Option<Manifest>> {

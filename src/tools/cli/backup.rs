@@ -10,7 +10,9 @@ mod seen;
 mod shards;
 mod stopped;
 
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
+use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use anyhow::{Context, anyhow, bail, ensure};
@@ -27,6 +29,7 @@ use pontoon_common::clock::Clock;
 use pontoon_common::input::{self, Moment, Zone};
 use pontoon_common::secret;
 use pontoon_common::time::stamp;
+use pontoon_supervisor::{SavedSettings, archive_key};
 use pontoon_term::{ExitStatus, Output, print};
 
 use self::seen::Seen;
@@ -226,6 +229,9 @@ struct ArchiveSelection {
     /// the number that this machine's last backup has recorded applies
     #[arg(long, value_name = "N", default_value_t = 0)]
     seen: u64,
+    /// Accept a copy of the archive that lacks the latest backups, such as an off-site one
+    #[arg(long)]
+    allow_older_copy: bool,
     /// Use only the archive of this shard [default: those of all shards]
     #[arg(long, value_name = "N")]
     shard: Option<u16>,
@@ -534,7 +540,15 @@ pub(super) fn create_master_key(file: &Path) -> anyhow::Result<()> {
 }
 
 fn read_master_key(file: &Path) -> anyhow::Result<MasterKey> {
-    let text = pontoon_supervisor::archive_key::read(file)?;
+    // A command may open several archives, but a pipe can be read only once.
+    static PIPED: Mutex<BTreeMap<PathBuf, String>> = Mutex::new(BTreeMap::new());
+    let mut piped = PIPED.lock().unwrap_or_else(PoisonError::into_inner);
+
+    let known = piped.get(file).cloned();
+    let text = known.map_or_else(|| archive_key::read(file), Ok)?;
+    if !file.is_file() {
+        piped.insert(file.into(), text.clone());
+    }
     MasterKey::parse(&text).context(file.display().to_string())
 }
 
@@ -599,6 +613,10 @@ impl SourceArgs {
         let found = sources.iter().map(|node| node.client.clone()).collect();
         let repository = self.open_archive(&cluster_id).await?;
         self.seen(&repository).check().await?;
+        if let Some(dir) = self.target.dir() {
+            let settings = SavedSettings::read(dir, &[], &[])?.inherited();
+            backup::settings::record(&repository, &settings).await?;
+        }
         Ok((repository, found))
     }
 

@@ -3,6 +3,7 @@
 import json
 import os
 import shutil
+import subprocess
 
 import pytest
 import redis
@@ -47,29 +48,63 @@ def test_a_restore_in_place_keeps_the_writes_on_the_disks(launch, backup, point,
     assert stored_values(service) == {"only on disk"}
 
 
-def test_a_service_does_not_start_without_writes_that_could_not_be_read(
-    new_cluster, backup, tmp_path
+@pytest.mark.parametrize("obstacle", ["key", "store"])
+def test_a_restore_that_cannot_get_the_last_writes_changes_nothing(
+    new_cluster, backup, tmp_path, obstacle
 ):
     key = tmp_path / "disk.key"
     pontoon("disk-key", "generate", key)
+    own = key.read_text()
     cluster = new_cluster("hobbyist", "--disk-key", key)
-    restore = ["restore", "--in-place", cluster.dir, "--service", cluster.status()["cluster_id"]]
-    backup("create", "--dir", cluster.dir)
+    old_id = cluster.status()["cluster_id"]
+    created = backup("create", "--dir", cluster.dir)
     cluster.client().set("only on disk", 1)
     cluster.stop()
 
-    own = key.read_text()
-    key.unlink()
-    pontoon("disk-key", "generate", key)
-    refused = backup(*restore, check=False)
+    manifests = tmp_path / "archive" / old_id / "manifest"
+    if obstacle == "key":
+        key.unlink()
+        pontoon("disk-key", "generate", key)
+    else:
+        manifests.chmod(0o555)
+    restore = [*created.args[:-2], "--in-place", cluster.dir]
+    restore[2] = "restore"
+    unprivileged = ["setpriv", "--bounding-set=-dac_override"] if os.geteuid() == 0 else []
+    refused = subprocess.run([*unprivileged, *restore], capture_output=True, text=True)
     assert refused.returncode == 1 and "add --archive-only" in refused.stderr
-    started = pontoon("cluster", "start", "--dir", cluster.dir, check=False)
-    assert "lacks its last writes" in started.stderr
+    assert not (cluster.dir / "replaced").exists()
 
-    key.write_text(key.read_text() + own)
-    backup(*restore)
+    key.write_text(own)
+    manifests.chmod(0o755)
     cluster.start()
-    assert cluster.client().keys() == [b"only on disk"]
+    assert cluster.status()["cluster_id"] == old_id
+    cluster.client().set("later", 1)
+    cluster.stop()
+    backup("restore", "--in-place", cluster.dir)
+    cluster.start()
+    assert sorted(cluster.client().keys()) == [b"later", b"only on disk"]
+
+
+def test_the_writes_of_a_shard_that_was_never_archived_outlast_a_restore(launch, backup):
+    service = launch(Sharded, "hobbyist", 1)
+    old_id = service.status()["cluster_id"]
+    write(service, "archived")
+    backup("create", "--dir", service.dir)
+    service.reshard(2, "--without-archive")
+    write(service, "only on disk")
+    service.stop()
+
+    restore = ["restore", "--in-place", service.dir, "--service", old_id]
+    assert "was added after" in backup(*restore, check=False).stderr
+    assert "without --archive-only" in backup(*restore, "--archive-only").stderr
+
+    # The error names the command that makes the writes restorable.
+    refused = backup(*restore, check=False)
+    assert refused.returncode == 1 and "nothing was changed" in refused.stderr, refused.stderr
+    backup(*refused.stderr.split("`")[1].split()[2:])
+    backup(*restore)
+    restored = launch(Sharded, "hobbyist", 2, directory=service.dir)
+    assert stored_values(restored) == {"only on disk"}
 
 
 @pytest.mark.parametrize(
@@ -160,6 +195,47 @@ def test_a_fork_admits_no_user_whose_removal_is_archived(new_cluster, backup, tm
     with pytest.raises(redis.AuthenticationError):
         read_as("former")
     assert fork("requested", "--earlier-rules")("former") == b"earlier"
+
+
+def test_a_fork_has_the_saved_keys_and_the_users_of_the_latest_timeline(
+    new_cluster, backup, tmp_path
+):
+    saved = ["allow_list=127.0.0.1", "idle_timeout_s=777", "announced=original.example:1"]
+    cluster = new_cluster("hobbyist", "--unrestricted", *(f"--set={key}" for key in saved))
+    old_id = cluster.status()["cluster_id"]
+    for user in "former", "kept":
+        cluster.command("ACL", "SETUSER", user, "on", ">secret", "~*", "+@all")
+    cluster.client().set("key", "earlier")
+    backup("create", "--dir", cluster.dir)
+    cluster.stop()
+    backup("restore", "--in-place", cluster.dir)
+    cluster.start()
+    cluster.command("ACL", "DELUSER", "former")
+    cluster.client().set("key", "later")
+    backup("create", "--dir", cluster.dir)
+    # The newest archive in the store belongs to another service.
+    backup("create", "--dir", new_cluster().dir)
+
+    printed = backup("restore", "--service", old_id, *to(tmp_path / "fork")).stdout
+    fork = new_cluster(directory=tmp_path / "fork")
+    assert fork.client(username="kept", password="secret").get("key") == b"earlier"
+    with pytest.raises(redis.AuthenticationError):
+        fork.client(username="former", password="secret").ping()
+    with pytest.raises(OSError):
+        fork.socket(source="127.0.0.2").close()
+    assert f"later timeline {cluster.status()['cluster_id']}" in printed
+    assert "allow-list: 127.0.0.1;" in printed
+    assert "allow_list, idle_timeout_s" in printed and "announced" not in printed
+
+
+def test_the_backups_of_a_bundled_console_have_the_saved_keys(new_cluster, tmp_path):
+    cluster = new_cluster("hobbyist", "--console", free_port(), "--set=allow_list=127.0.0.1")
+    console = cluster.dir / "console"
+    wait_for("a full backup", lambda: list(console.glob("archive/*/manifest/*1")))
+
+    place = ["--store", console / "archive", "--master-key", console / "master.key"]
+    forked = pontoon("backup", "restore", *place, *to(tmp_path / "fork"), "--full-backup")
+    assert "allow-list: 127.0.0.1;" in forked.stdout
 
 
 def test_the_old_master_key_opens_no_backup_after_a_rotation(new_cluster, backup, tmp_path):

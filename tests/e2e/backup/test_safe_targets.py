@@ -2,6 +2,7 @@
 
 import os
 import shutil
+import threading
 
 import pytest
 
@@ -89,13 +90,38 @@ def test_an_older_copy_of_a_store_is_restored_only_on_request(new_cluster, backu
     backup("archive", "--dir", cluster.dir)
     shutil.copytree(tmp_path / "archive", tmp_path / "current")
 
-    def restore(store, *flags):
+    def run(verb, store, *flags):
         place = ["--store", tmp_path / store, "--master-key", tmp_path / "master.key"]
-        to = ["--to", tmp_path / f"from-{store}", "--port", free_port()]
-        return pontoon("backup", "restore", *place, *to, *flags, check=False)
+        return pontoon("backup", verb, *place, *flags, check=False)
 
-    assert restore("current").returncode == 0
-    refused = restore("older")
-    assert refused.returncode == 1 and "pass --archive-only" in refused.stderr
-    assert restore("older", "--archive-only").returncode == 0
+    def to(name):
+        return ["--to", tmp_path / name, "--port", free_port()]
+
+    cluster.stop()
+    assert run("restore", "current", *to("from-current")).returncode == 0
+    in_place = ["restore", "--in-place", cluster.dir, "--full-backup"]
+    for verb, *flags in ["restore", *to("fork")], ["list"], ["verify"], in_place:
+        refused = run(verb, "older", *flags)
+        assert refused.returncode == 1 and "pass --allow-older-copy" in refused.stderr, verb
+        assert run(verb, "older", *flags, "--allow-older-copy").returncode == 0
+    assert run("restore", "older", *to("from-older"), "--archive-only").returncode == 0
     assert new_cluster(directory=tmp_path / "from-older").client().keys() == [b"earlier"]
+
+
+def test_a_backup_fails_if_it_cannot_be_recorded_anywhere(new_cluster, backup, tmp_path):
+    cluster = new_cluster()
+    key = tmp_path / "master.key"
+    env = {**os.environ, "XDG_STATE_HOME": str(key)}
+    backup("create", "--dir", cluster.dir, env=env)
+    older = shutil.copytree(tmp_path / "archive", tmp_path / "older")
+    cluster.client().set("later", 1)
+    backup("archive", "--dir", cluster.dir, env=env)
+
+    # The records are beside the master key. A key from a pipe has no such place.
+    listed = pontoon("backup", "list", "--store", older, "--master-key", key, env=env, check=False)
+    assert listed.returncode == 1 and "older copy" in listed.stderr
+    os.mkfifo(pipe := tmp_path / "pipe")
+    threading.Thread(target=pipe.write_text, args=[key.read_text()], daemon=True).start()
+    place = ["--store", tmp_path / "archive", "--master-key", pipe]
+    failed = pontoon("backup", "archive", *place, "--dir", cluster.dir, env=env, check=False)
+    assert failed.returncode == 1 and "set XDG_STATE_HOME" in failed.stderr

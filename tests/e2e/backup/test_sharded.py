@@ -95,7 +95,7 @@ def test_a_restore_in_place_replaces_all_shards_or_the_chosen_one(launch, backup
     shutil.copytree(tmp_path / "intact", last, dirs_exist_ok=True)
 
     shutil.rmtree(service.dir / "node-1" / "data")
-    backup("restore", *archive, "--shard", 0)
+    backup("restore", *archive, "--shard", 0, "--allow-partial-transactions")
     service.start()
     assert values(service) == ["archived", "later", "later"]
     assert service.client().acl_users() == ["default", "recent"]
@@ -108,7 +108,8 @@ def test_a_restore_in_place_replaces_all_shards_or_the_chosen_one(launch, backup
     service.stop()
 
     backup("archive", "--dir", service.dir, "--replaced", archive[1])
-    backup("restore", *archive)
+    # The last transaction is lost with the disk of shard 0.
+    backup("restore", *archive, "--allow-partial-transactions")
     service.start()
     assert values(service) == ["archived", "later", "later"]
 

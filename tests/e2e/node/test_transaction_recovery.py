@@ -2,6 +2,7 @@
 
 import concurrent.futures
 import contextlib
+import shutil
 import threading
 
 import pytest
@@ -147,10 +148,33 @@ def test_archives_that_end_at_different_times_tear_no_transaction(launch, backup
 
     service.stop()
     in_place = ["restore", "--in-place", service.dir, "--archive-only"]
-    assert "those are incomplete" in backup(*in_place, "--shard", 1).stderr
+    alone = [*in_place, "--shard", 1]
+    refused = backup(*alone, check=False)
+    assert refused.returncode == 1 and "--allow-partial-transactions" in refused.stderr
+    assert "those are incomplete" in backup(*alone, "--allow-partial-transactions").stderr
     backup(*in_place)
     service.start()
     assert increment(serving(service)) == [2, 2]
+
+
+@pytest.mark.long
+@pytest.mark.long_lease
+def test_full_backups_that_tear_a_transaction_are_restored_on_request(launch, backup, tmp_path):
+    service = launch(Sharded, "hobbyist", 3, ["--unrestricted"])
+    client = serving(service)
+    backup("create", "--dir", service.dir)
+    increment(client)
+    assert client.get(PREPARED) == b"1"
+
+    # Shard 2 keeps only a full backup from after the transaction.
+    shard = service.shards[2]
+    shutil.rmtree(tmp_path / "archive" / shard.status()["cluster_id"])
+    backup("create", "--dir", shard.dir)
+
+    fork = ["restore", "--to", tmp_path / "fork", "--port", free_ports_in_a_row(3)]
+    refused = backup(*fork, check=False)
+    assert refused.returncode == 1 and "--allow-partial-transactions" in refused.stderr
+    assert "may be incomplete" in backup(*fork, "--allow-partial-transactions").stderr
 
 
 @pytest.mark.long

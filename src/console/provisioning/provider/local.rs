@@ -240,6 +240,8 @@ impl Sharding for Local {
                 // The console archives the old nodes' disks itself, unless `args` overrides this.
                 "--archive-only".into(),
                 "--allow-unencrypted".into(),
+                // A shard that has lost its disks is restored alone. The console reports the risk.
+                "--allow-partial-transactions".into(),
             ];
             command.extend_from_slice(args);
             restore_points(&watched(&command, stalled).await?)

@@ -89,6 +89,31 @@ fn continues(log: &Log, position: LogPosition) -> bool {
         .any(|id| position_of(id) == position)
 }
 
+/// Returns the archive's manifests. Fails if `log` has diverged from them.
+async fn chain_of(repository: &Repository, log: &Log) -> anyhow::Result<Vec<Manifest>> {
+    let chain = repository.read_manifests(0).await?.readable;
+    anyhow::ensure!(
+        !continuity::disk_diverges(repository, &chain, log).await?,
+        "the nodes' log does not continue the archive, as after a rollback to older disks, so \
+         nothing was added and the disks are kept"
+    );
+    Ok(chain)
+}
+
+/// Fails if the archive cannot be extended to `last`, the end of the disk with `log`. Adds nothing.
+pub async fn check(
+    repository: &Repository,
+    log: &Log,
+    last: Option<LogPosition>,
+) -> anyhow::Result<()> {
+    let chain = chain_of(repository, log).await?;
+    if last > chain.iter().map(|manifest| manifest.part.last).max() {
+        let checked = repository.check_writable().await;
+        checked.context("cannot write to the backup store")?;
+    }
+    Ok(())
+}
+
 /// Archives the entries of `log`, which is in the data directory `dir`, that come after the end of
 /// the archive. Returns `None` if there are none, or if `log` does not reach back that far. Fails
 /// if `log` has diverged from the archive.
@@ -97,13 +122,7 @@ pub async fn archive(
     dir: &Path,
     log: &Log,
 ) -> anyhow::Result<Option<Manifest>> {
-    let chain = repository.read_manifests(0).await?.readable;
-    anyhow::ensure!(
-        !continuity::disk_diverges(repository, &chain, log).await?,
-        "the nodes' log does not continue the archive, as after a rollback to older disks, so \
-         nothing was added and the disks are kept"
-    );
-
+    let chain = chain_of(repository, log).await?;
     let Some((log_end, newest)) = archive_ends(&chain).filter(|(_, end)| continues(log, *end))
     else {
         return Ok(None);

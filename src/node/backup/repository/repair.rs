@@ -12,7 +12,7 @@ use super::copies::{self, Side, split_damage};
 use super::{Repository, data_key};
 use crate::inventory::Inventory;
 use crate::manifest::{Kind, Manifest};
-use crate::{Error, download, events, findings, shards, writer};
+use crate::{Error, download, events, findings, settings, shards, writer};
 
 /// After this time, a repair that delays the archiving of the log starts no further file.
 pub const TIME_SLICE: Duration = Duration::from_secs(30);
@@ -115,7 +115,7 @@ async fn run_within(
         replaced: Vec::new(),
     };
     repair.key().await?;
-    for name in [shards::NAME, writer::NAME] {
+    for name in [settings::NAME, shards::NAME, writer::NAME] {
         repair.small_object(name).await?;
     }
 

@@ -32,11 +32,29 @@ pub(super) async fn newest(
         return Ok(None);
     }
 
-    let mut search = Search::start(repository, request.seen, Target::Newest).await?;
+    let search = Search::start(repository, request.seen, Target::Newest).await?;
     if !is_needed(search.inventory(), request.target, node) {
         return Ok(None);
     }
+    at_end(repository, search, data_dir).await
+}
 
+/// Returns the rules at the last point that can be restored, if there is one. The full backup is
+/// unpacked in `data_dir`, so that it is encrypted like a node's data there.
+///
+/// # Errors
+/// Fails if the store or the disk fails, or the backup files cannot be decoded.
+pub async fn last_rules(repository: &Repository, data_dir: &Path) -> Result<Option<Rules>, Error> {
+    let search = Search::start(repository, 0, Target::Newest).await?;
+    let found = at_end(repository, search, data_dir).await?;
+    Ok(found.map(|(_, rules)| rules))
+}
+
+async fn at_end(
+    repository: &Repository,
+    mut search: Search<'_>,
+    data_dir: &Path,
+) -> Result<Option<(Id, Rules)>, Error> {
     loop {
         let last_readable = || {
             let newest = chain::choose(search.inventory(), Target::Newest);

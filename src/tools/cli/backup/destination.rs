@@ -41,6 +41,14 @@ pub(super) fn record(source: &SourceArgs) {
     }
 }
 
+/// Records the newest manifest after a backup that another operation has taken. That operation must
+/// not stall if its user, such as that of a supervisor, can write only to the cluster's directory.
+async fn record_seen(source: &SourceArgs, repository: &Repository) {
+    if let Err(error) = source.seen(repository).record(true).await {
+        eprintln!("warning: {error:#}");
+    }
+}
+
 fn write(path: &Path, place: &ArchiveArgs) -> std::io::Result<()> {
     let store = if place.store.contains("://") {
         place.store.clone()
@@ -127,7 +135,7 @@ impl Destination {
             match backup::archive(&repository, &clients).await {
                 Ok(_) if inventory.needs_full_backup() => {}
                 Ok(_) => {
-                    source.seen(&repository).record().await;
+                    record_seen(&source, &repository).await;
                     return Ok(());
                 }
                 Err(backup::Error::LogPurged(reason)) => {
@@ -140,7 +148,7 @@ impl Destination {
         super::create(&repository, clients.clone()).await?;
         // Archive the log again, because the full backup may have come from a lagging standby.
         backup::archive(&repository, &clients).await?;
-        source.seen(&repository).record().await;
+        record_seen(&source, &repository).await;
         Ok(())
     }
 

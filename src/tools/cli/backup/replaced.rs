@@ -9,14 +9,52 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, ensure};
 
+use pontoon_backup::inventory::Inventory;
+use pontoon_backup::{Repository, writer};
+use pontoon_common::fs;
 use pontoon_disk_key::Unlocked;
 use pontoon_node::stopped::StoppedNode;
 use pontoon_supervisor::encryption::unlock_stopped;
+use pontoon_supervisor::replaced::ReplacedCluster;
 use pontoon_supervisor::status_file::node_dir;
 use pontoon_supervisor::{self as supervisor, replaced};
 
 use super::shards::{self, Printout};
-use super::{SourceArgs, describe_manifests};
+use super::{SourceArgs, describe_manifests, discard};
+
+/// The disks of a stopped cluster that may hold writes which its archive lacks.
+struct Disks {
+    /// The readable disk with the most up-to-date log.
+    furthest: Option<StoppedNode>,
+    /// Why the others cannot be read.
+    failures: Vec<String>,
+    _unlocked: Vec<Unlocked>,
+}
+
+impl Disks {
+    async fn open(cluster: &ReplacedCluster) -> Disks {
+        let mut unlocked = Vec::new();
+        let mut nodes = Vec::new();
+        let mut failures = Vec::new();
+        for id in cluster.unarchived_nodes() {
+            match open(&cluster.dir, &cluster.spec.cluster_id, id).await {
+                Ok((node, guard)) => {
+                    nodes.push(node);
+                    unlocked.push(guard);
+                }
+                Err(error) => {
+                    failures.push(format!("cannot read the disk of node {id}: {error:#}"));
+                }
+            }
+        }
+
+        Disks {
+            furthest: nodes.into_iter().max_by_key(StoppedNode::last),
+            failures,
+            _unlocked: unlocked,
+        }
+    }
+}
 
 /// Archives the replaced cluster. If it was a shard, also archives the other shards that the same
 /// restore replaced, unless `is_single` is set.
@@ -32,6 +70,9 @@ pub(super) async fn archive(
         // A cluster that was replaced before its first backup has no archive yet.
         let is_here = replaced::path(dir, cluster_id).exists();
         let repository = args.place.open_repository(cluster_id, is_here).await?;
+        if let Some(names) = unlisted_shards(dir, &repository).await? {
+            add_shards(args, dir, &names).await?;
+        }
         let names = pontoon_backup::shards::read(&repository).await?;
 
         for (number, name) in (0..).zip(names.iter().flatten()) {
@@ -50,12 +91,48 @@ pub(super) async fn archive(
     shards::report(args.place.output, results)
 }
 
+/// Returns the cluster IDs of all shards of the replaced service in `root`, if its archive
+/// `repository` does not list some of them.
+pub(super) async fn unlisted_shards(
+    root: &Path,
+    repository: &Repository,
+) -> anyhow::Result<Option<Vec<String>>> {
+    let listed = pontoon_backup::shards::read(repository).await?;
+    let listed = listed.unwrap_or_else(|| vec![repository.service().into()]);
+    let names = replaced::shards_of(root, &listed[0])?;
+    let is_listed = names.iter().all(|name| listed.contains(name));
+    Ok((!is_listed).then_some(names))
+}
+
+/// Lists the replaced shards `names` in each other's archives. A shard without a backup gets one
+/// first, because the end of the other archives cannot be restored without it.
+async fn add_shards(args: &SourceArgs, root: &Path, names: &[String]) -> anyhow::Result<()> {
+    let mut others = Vec::new();
+    for name in names {
+        let repository = args.place.open_repository(name, true).await?;
+        if Inventory::read(&repository, 0).await?.coverage().is_some() {
+            others.push(repository);
+            continue;
+        }
+
+        let dir = find_holder(root, name)?.unwrap_or_else(|| root.into());
+        pontoon_backup::shards::record(&repository, names).await?;
+        archive_one(&args.with_dir(&dir), &dir, name).await?;
+    }
+
+    // Shard 0 comes last, so that an interrupted command is repeated.
+    for repository in others.iter().rev() {
+        pontoon_backup::shards::record(repository, names).await?;
+    }
+    Ok(())
+}
+
 /// Finds the directory that keeps the replaced cluster `cluster_id` of the service in `root`.
 pub(super) fn find_holder(root: &Path, cluster_id: &str) -> anyhow::Result<Option<PathBuf>> {
     // A removed shard is kept in the service's directory, with the clusters that it replaced.
     let mut places = supervisor::shards::dirs(root)?;
     places.extend(replaced::list(root)?.into_iter().map(|old| old.dir));
-    let holds = |dir: &PathBuf| pontoon_common::fs::may_exist(&replaced::path(dir, cluster_id));
+    let holds = |dir: &PathBuf| fs::may_exist(&replaced::path(dir, cluster_id));
     Ok(places.into_iter().find(holds))
 }
 
@@ -86,27 +163,48 @@ pub(super) async fn archive_one(
         }
     };
 
-    let mut unlocked = Vec::new();
-    let mut nodes = Vec::new();
-    let mut failures = Vec::new();
-    for id in cluster.unarchived_nodes() {
-        match open(&cluster.dir, cluster_id, id).await {
-            Ok((node, guard)) => {
-                nodes.push(node);
-                unlocked.push(guard);
-            }
-            Err(error) => failures.push(format!("cannot read the disk of node {id}: {error:#}")),
-        }
-    }
-
-    let furthest = nodes.into_iter().max_by_key(StoppedNode::last);
-    let added = match furthest {
+    let disks = Disks::open(cluster).await;
+    let added = match &disks.furthest {
         Some(node) => node.archive(&repository).await?,
         None => Vec::new(),
     };
 
-    ensure!(failures.is_empty(), "{}", failures.join("; "));
+    ensure!(disks.failures.is_empty(), "{}", disks.failures.join("; "));
     Ok(describe_manifests(&repository, &added))
+}
+
+/// Fails if [`archive_one`] would fail for a reason that is known in advance. `cluster` is in `dir`,
+/// and need not have been replaced yet, because its nodes can still run afterwards.
+pub(super) async fn check(
+    repository: &Repository,
+    dir: &Path,
+    cluster: &ReplacedCluster,
+) -> anyhow::Result<()> {
+    let locked = lock(&cluster.dir).await;
+    let _lock = locked.with_context(|| format!("cannot lock {}", cluster.dir.display()))?;
+    if let Err(error) = writer::claim(repository, dir).await {
+        let moved = writer::claim(repository, &cluster.dir).await;
+        moved.map_err(|_| error)?;
+    }
+
+    let nodes = cluster.unarchived_nodes().into_iter();
+    let data_dirs = nodes.map(|id| cluster.node_dir(id).join("data"));
+    let copies = Vec::from_iter(data_dirs.filter(|data| !fs::may_exist(data)));
+    let check_disks = async {
+        let disks = Disks::open(cluster).await;
+        ensure!(disks.failures.is_empty(), "{}", disks.failures.join("; "));
+        match &disks.furthest {
+            Some(node) => node.check_archive(repository).await,
+            None => Ok(()),
+        }
+    };
+    let checked = check_disks.await;
+
+    // The copy of a container's volume would be outdated once its node has run again.
+    for data in copies.iter().filter(|data| data.exists()) {
+        discard(data);
+    }
+    checked
 }
 
 /// Waits for exclusive use of the old nodes' disks. This command outlives a console that is killed,

@@ -5,12 +5,14 @@
 //! unchanged.
 
 mod last_writes;
+mod original;
 mod pair;
 mod report;
 pub(crate) mod service;
 
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, anyhow, bail, ensure};
@@ -20,6 +22,7 @@ use pontoon_backup::encryption::has_encrypted_disks;
 use pontoon_backup::inventory::Inventory;
 use pontoon_backup::restore::check_end;
 use pontoon_backup::rules::{Installed, Replacement, Report, SavedRules};
+use pontoon_backup::shards::coverage::SINGLE_SHARD_WARNING;
 use pontoon_backup::shards::{SOURCES_FLAG, Source};
 use pontoon_backup::target::Target;
 use pontoon_backup::{Repository, chain, check_restore_time, events};
@@ -38,6 +41,7 @@ use super::shards::{self, Archive, Printout};
 use super::{ArchiveArgs, ArchiveSelection, discard, parse_time, rules};
 use crate::disk_key::DiskKeyArgs;
 
+use original::Original;
 use service::Pass;
 
 /// How often the progress is written to the cluster directory.
@@ -133,6 +137,10 @@ pub(super) struct RestoreArgs {
     /// Restore the backup of a service with encrypted disks to unencrypted ones
     #[arg(long)]
     allow_unencrypted: bool,
+    /// Accept that the service has only parts of some transactions across shards, as after a
+    /// restore with --shard
+    #[arg(long)]
+    allow_partial_transactions: bool,
     /// Give keys the TTL that they had at the restore point, instead of their original expiry
     /// time
     #[arg(long)]
@@ -165,6 +173,9 @@ struct Job {
     new_password: bool,
     /// Whether the data may be written to unencrypted disks.
     allows_unencrypted: bool,
+    allows_partial_transactions: bool,
+    /// Set unless the restore is in place.
+    original: Option<Arc<Original>>,
     source_memory_mib: Option<u64>,
     /// Set in a restore in place of a service that is paired with another region.
     pair: Option<Rejoin>,
@@ -176,7 +187,7 @@ type NodeRestored = ((Restored, Installed, Inventory), Slots);
 /// A restore that has finished.
 struct Outcome {
     restored: Restored,
-    installed: Installed,
+    rules: Report,
     inventory: Inventory,
     /// The cluster directory, or the data directory of a node that is started by hand.
     dir: PathBuf,
@@ -210,6 +221,21 @@ pub(super) async fn run(args: RestoreArgs) -> anyhow::Result<()> {
         Some(text) => given_sources(&args.place, text).await?,
         None => selected_sources(&args, time_ms).await?,
     };
+    let first = &sources[0].0;
+    let is_partial = first
+        .shard
+        .is_some_and(|shard| usize::from(shard.count) > sources.len());
+    // A new cluster directory refuses a single shard anyway.
+    ensure!(
+        !is_partial || args.to.is_some() || args.allow_partial_transactions,
+        "if one shard is restored alone, {SINGLE_SHARD_WARNING}; omit --shard to restore all \
+         shards, or confirm with --allow-partial-transactions"
+    );
+    let original = match args.in_place {
+        Some(_) => None,
+        None => Some(Arc::new(Original::of(&args, &first.repository).await?)),
+    };
+
     let job = |(archive, request)| Job {
         archive,
         request,
@@ -217,6 +243,8 @@ pub(super) async fn run(args: RestoreArgs) -> anyhow::Result<()> {
         keeps_earlier_rules: args.earlier_rules,
         new_password: args.new_password,
         allows_unencrypted: args.allow_unencrypted,
+        allows_partial_transactions: args.allow_partial_transactions,
+        original: original.clone(),
         source_memory_mib: args.source_memory,
         pair: None,
     };
@@ -330,7 +358,7 @@ async fn selected_sources(
             }
             _ => Target::Newest,
         };
-        archive.explain(check_complete(args, &archive.repository, target).await)?;
+        archive.explain(check_complete(args, &archive.repository, seen, target).await)?;
 
         let request = Request {
             target,
@@ -342,29 +370,30 @@ async fn selected_sources(
     Ok(sources)
 }
 
-/// Fails if the archive lacks writes that the restore of `target` should have.
+/// Fails if the archive lacks writes that the restore of `target` should have. `seen` is the number
+/// of its newest manifest, or 0 if the user has given none.
 async fn check_complete(
     args: &RestoreArgs,
     repository: &Repository,
+    seen: u64,
     target: Target,
 ) -> anyhow::Result<()> {
     let records = Seen::new(&args.place, repository, args.in_place.as_deref());
-    let is_end_known = args.of.seen > 0 || records.check().await?;
+    let is_end_known = seen > 0 || records.check().await?;
     if args.archive_only {
         return Ok(());
     }
     if !is_end_known {
         check_end(repository, target).await?;
-        // A restore in place continues an older copy from the disks, and keeps the current users.
-        if args.in_place.is_none() {
-            records.check_copy().await?;
-        }
+    }
+    if seen == 0 && !args.of.allow_older_copy {
+        records.check_copy().await?;
     }
 
     // A restore in place reads the rest from the disks.
     if let Target::Time(ms) = target
         && args.in_place.is_none()
-        && let Some(range) = Inventory::read(repository, args.of.seen).await?.coverage()
+        && let Some(range) = Inventory::read(repository, seen).await?.coverage()
     {
         ensure!(
             ms.saturating_sub(range.to_ms) <= RESTORE_GAP_MAX_MS,
@@ -465,6 +494,11 @@ impl Job {
         Ok(())
     }
 
+    fn inherited_settings(&self) -> &[(String, String)] {
+        let original = self.original.as_ref();
+        original.map_or(&[], |original| original.settings.as_slice())
+    }
+
     fn replacement(&self) -> Replacement {
         let saved = self.rules.clone();
         let current = saved.map(|saved| saved.replacement(self.archive.repository.service()));
@@ -476,13 +510,29 @@ impl Job {
 
     async fn restore(&self, data: &Path, node: &NewNode) -> anyhow::Result<NodeRestored> {
         eprintln!("backup: reading the archive");
-        let restore = restore_shard(&self.archive.repository, self.request, data, node);
+        let later = self
+            .original
+            .as_ref()
+            .and_then(|original| original.later.as_ref());
+        let mut node = node.clone();
+        if let Some(later) = later {
+            node.rules.current = Some(later.rules(data).await?);
+        }
+
+        let restore = restore_shard(&self.archive.repository, self.request, data, &node);
         let mut result = super::with_progress(&self.archive.repository, restore).await;
         if let Err(pontoon_backup::Error::Reach(text)) = &mut result
             && self.archive.shard.is_some_and(|shard| shard.count > 1)
             && text.contains("restore that index")
         {
             *text += ". An index applies to one shard; to restore all, pass a --time before it";
+        }
+        if let (Some(later), Ok(((_, installed, _), _))) = (later, &mut result) {
+            installed.is_current = false;
+            installed.notes.push(format!(
+                "they are those of the later timeline {}",
+                later.name()
+            ));
         }
         self.archive.explain(result)
     }
@@ -596,7 +646,7 @@ impl Job {
         fs::put(&staging, dir).with_context(unusable)?;
         Ok(Outcome {
             restored,
-            installed,
+            rules: Report::of(&installed),
             inventory,
             dir: dir.clone(),
             next_step: format!("start node {id}, then add the others with `pontoon admin add`"),
@@ -611,7 +661,7 @@ impl Job {
 impl Outcome {
     fn describe(&self) -> Printout {
         let restored = &self.restored;
-        let report = Report::of(&self.installed);
+        let report = &self.rules;
         let shifted = restored.shifted_ms.map_or(String::new(), |ms| {
             format!("; expiry times shifted by {} s", ms / 1000)
         });
@@ -718,6 +768,8 @@ mod tests {
                 keeps_earlier_rules: false,
                 new_password: false,
                 allows_unencrypted: false,
+                allows_partial_transactions: false,
+                original: None,
                 source_memory_mib: None,
                 pair: None,
             }];

@@ -2,14 +2,16 @@
 //! notice an archive that was rolled back. The console and the operator have records of their own.
 //!
 //! The number is kept in the user's state directory, and also in the cluster directory, because
-//! another user may restore the cluster.
+//! another user may restore the cluster. A user without a writable state directory, as in a
+//! container, keeps it beside the master key.
 //!
 //! Invariant: a record never has a number that the archive has not reached.
 
+use std::collections::BTreeSet;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context, bail};
+use anyhow::{Context, anyhow, bail};
 use xxhash_rust::xxh3::xxh3_64;
 
 use pontoon_backup::inventory::Inventory;
@@ -25,10 +27,12 @@ const PREFIX: &str = "archive-seen";
 /// The records of one archive.
 pub(super) struct Seen<'a> {
     repository: &'a Repository,
-    dirs: Vec<PathBuf>,
+    cluster_dir: Option<PathBuf>,
+    /// The directories that commands without a cluster read. The first writable one is written.
+    user_dirs: Vec<PathBuf>,
     /// The name of the record of this store.
     name: String,
-    /// The name of the record that all copies of the archive share.
+    /// The name of the record of the store that got the last backup, which all copies share.
     shared_name: String,
 }
 
@@ -37,6 +41,11 @@ fn state_dir() -> Option<PathBuf> {
     let given = variable("XDG_STATE_HOME").filter(|dir| dir.is_absolute());
     let dir = given.or_else(|| Some(variable("HOME")?.join(".local/state")))?;
     Some(dir.join("pontoon"))
+}
+
+fn key_dir(master_key: &Path) -> Option<PathBuf> {
+    let file = master_key.canonicalize().ok()?;
+    file.parent().filter(|_| file.is_file()).map(PathBuf::from)
 }
 
 impl<'a> Seen<'a> {
@@ -59,7 +68,11 @@ impl<'a> Seen<'a> {
         };
         Seen {
             repository,
-            dirs: root.into_iter().chain(state_dir()).collect(),
+            cluster_dir: root,
+            user_dirs: state_dir()
+                .into_iter()
+                .chain(key_dir(&place.master_key))
+                .collect(),
             name: name_of(&store),
             shared_name: name_of(""),
         }
@@ -77,34 +90,41 @@ impl<'a> Seen<'a> {
         number.with_context(|| format!("{} is corrupt; delete it", path.display()))
     }
 
+    /// Returns the highest number in the records called `name`, and their paths.
+    fn find(&self, name: &str) -> anyhow::Result<(u64, BTreeSet<String>)> {
+        let mut seen = 0;
+        let mut files = BTreeSet::new();
+        for dir in self.cluster_dir.iter().chain(&self.user_dirs) {
+            let path = dir.join(name);
+            let number = Self::read(&path)?;
+            seen = seen.max(number);
+            files.extend((number > 0).then(|| path.display().to_string()));
+        }
+        Ok((seen, files))
+    }
+
     /// Fails if the archive ends before a recorded manifest. Returns whether there is a record.
     pub(super) async fn check(&self) -> anyhow::Result<bool> {
-        let mut seen = 0;
-        let mut files = Vec::new();
-        for dir in &self.dirs {
-            let number = Self::read(&dir.join(&self.name))?;
-            seen = seen.max(number);
-            files.extend((number > 0).then(|| dir.join(&self.name).display().to_string()));
-        }
+        let (seen, mut files) = self.find(&self.name)?;
         if seen == 0 {
             return Ok(false);
         }
 
         match Inventory::read(self.repository, seen).await {
-            Err(error @ Error::RolledBack { .. }) => bail!(
-                "{error}; put the missing files back, or accept their loss by deleting {}",
-                files.join(" and ")
-            ),
+            Err(error @ Error::RolledBack { .. }) => {
+                files.extend(self.find(&self.shared_name)?.1);
+                bail!(
+                    "{error}; put the missing files back, or accept their loss by deleting {}",
+                    Vec::from_iter(files).join(" and ")
+                )
+            }
             read => Ok(read.map(|_| true)?),
         }
     }
 
-    /// Fails if the archive ends before a manifest that it has had in any store.
+    /// Fails if the archive ends before its last backup, whichever store that went to.
     pub(super) async fn check_copy(&self) -> anyhow::Result<()> {
-        let mut seen = 0;
-        for dir in &self.dirs {
-            seen = seen.max(Self::read(&dir.join(&self.shared_name))?);
-        }
+        let (seen, _) = self.find(&self.shared_name)?;
         if seen == 0 {
             return Ok(());
         }
@@ -112,24 +132,22 @@ impl<'a> Seen<'a> {
         match Inventory::read(self.repository, seen).await {
             Err(error @ Error::RolledBack { .. }) => bail!(
                 "{error}; this may be an older copy, so use the store that has the later backups, \
-                 or pass --archive-only to go without their writes and changes to users"
+                 or pass --allow-older-copy to go without their writes and changes to users"
             ),
             read => Ok(read.map(drop)?),
         }
     }
 
-    /// Records the archive's newest manifest. The backup itself is stored, so a failure is only a
-    /// warning.
-    pub(super) async fn record(&self) {
-        // The backup has reported a store that cannot be read.
-        let Ok(inventory) = Inventory::read(self.repository, 0).await else {
-            return;
-        };
-
-        let write = |dir: &PathBuf| {
-            for path in [&self.name, &self.shared_name].map(|name| dir.join(name)) {
-                if Self::read(&path)? < inventory.newest {
-                    let text = format!("{}\n", inventory.newest);
+    /// Records the archive's newest manifest. If a backup has just succeeded, the store
+    /// `is_current`, even if another copy of it has more manifests.
+    pub(super) async fn record(&self, is_current: bool) -> anyhow::Result<()> {
+        let newest = Inventory::read(self.repository, 0).await?.newest;
+        let write = |dir: &Path| {
+            for (name, may_decrease) in [(&self.name, false), (&self.shared_name, is_current)] {
+                let path = dir.join(name);
+                let old = Self::read(&path)?;
+                if old < newest || may_decrease && old > newest {
+                    let text = format!("{newest}\n");
                     std::fs::create_dir_all(dir)
                         .and_then(|()| fs::replace(&path, text.as_bytes(), 0o644))
                         .with_context(|| dir.display().to_string())?;
@@ -137,14 +155,22 @@ impl<'a> Seen<'a> {
             }
             anyhow::Ok(())
         };
-        let results: Vec<_> = self.dirs.iter().map(write).collect();
-        if results.iter().all(Result::is_err) {
-            let cause = results.into_iter().find_map(Result::err);
-            let cause = cause.map_or("HOME is not set".into(), |error| format!("{error:#}"));
-            eprintln!(
-                "warning: cannot record the newest manifest, so a rollback of the archive may go \
-                 unnoticed: {cause}; set XDG_STATE_HOME to a writable directory"
-            );
+
+        // The user who takes the backups need not be allowed to change the cluster's directory.
+        if let Some(dir) = &self.cluster_dir {
+            let _ = write(dir);
         }
+        let mut first_error = None;
+        for dir in &self.user_dirs {
+            match write(dir) {
+                Ok(()) => return Ok(()),
+                Err(error) => first_error = first_error.or(Some(error)),
+            }
+        }
+        let cause = first_error.unwrap_or_else(|| anyhow!("HOME is not set"));
+        bail!(
+            "the backup is stored, but its number cannot be recorded, so a rollback of the archive \
+             would go unnoticed: {cause:#}; set XDG_STATE_HOME to a writable directory"
+        )
     }
 }

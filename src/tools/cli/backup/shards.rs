@@ -72,7 +72,11 @@ pub(super) async fn open_archives(
 ) -> anyhow::Result<Vec<Archive>> {
     let archives = open_unchecked(place, of).await?;
     for archive in archives.iter().filter(|_| of.seen == 0) {
-        archive.explain(Seen::new(place, &archive.repository, None).check().await)?;
+        let records = Seen::new(place, &archive.repository, None);
+        archive.explain(records.check().await)?;
+        if !of.allow_older_copy {
+            archive.explain(records.check_copy().await)?;
+        }
     }
     Ok(archives)
 }
@@ -234,8 +238,8 @@ pub(super) async fn for_each_cluster(
     let run = async |source: &SourceArgs| {
         let (repository, clients) = source.open().await?;
         let result = work(&repository, clients).await;
-        source.seen(&repository).record().await;
-        result
+        let recorded = source.seen(&repository).record(result.is_ok()).await;
+        result.and_then(|printout| recorded.map(|()| printout))
     };
 
     let dirs = source

@@ -3,8 +3,8 @@
 //! nodes must never run again afterwards, and a restore can fail.
 //!
 //! Invariant: unless a console runs the service, the command fails if it could not read those
-//! writes, and a whole service does not start without them. If they are on a shard that the archive
-//! does not know, it fails before it has replaced anything.
+//! writes, and a whole service does not start without them. If the cause can be known in advance,
+//! it fails before it has replaced anything.
 
 use std::path::Path;
 
@@ -12,7 +12,8 @@ use anyhow::{Context, ensure};
 
 use pontoon_backup::inventory::Inventory;
 use pontoon_backup::target::Target;
-use pontoon_supervisor::{self as supervisor, managed, read_spec, shards};
+use pontoon_supervisor::replaced::ReplacedCluster;
+use pontoon_supervisor::{self as supervisor, ClusterDir, managed, read_spec, shards};
 
 use super::service::{self, Pass};
 use super::{Job, Outcome};
@@ -80,7 +81,18 @@ async fn check_shards_are_archived(jobs: &[Job], root: &Path) -> anyhow::Result<
     let is_current = read_spec(root)?.is_some_and(|spec| spec.cluster_id == timeline);
     // A console chooses the archives itself, and starts the service after a failure.
     let is_managed = managed::refuse(root, "").is_err();
-    if !is_whole || !is_current || is_managed || !reaches_end(first).await? {
+    if !is_whole || is_managed || !reaches_end(first).await? {
+        return Ok(());
+    }
+    if !is_current {
+        let unlisted = replaced::unlisted_shards(root, &first.archive.repository).await?;
+        ensure!(
+            unlisted.is_none(),
+            "a shard was added after the end of the archive, so the last writes cannot be restored \
+             yet, and nothing was changed; run `pontoon backup archive --dir {} --replaced \
+             {timeline}` and repeat the restore, or add --archive-only to go without them",
+            root.display()
+        );
         return Ok(());
     }
 
@@ -95,12 +107,43 @@ async fn check_shards_are_archived(jobs: &[Job], root: &Path) -> anyhow::Result<
             is_archived || !read_spec(dir)?.is_some_and(|spec| spec.formed),
             "shard {number} was added after the end of the archive, so the last writes cannot be \
              restored, and nothing was changed; start the service, run `pontoon backup archive \
-             --dir {}`, stop it and repeat the restore, or add --archive-only to lose those \
-             writes for good",
+             --dir {}`, stop it and repeat the restore, or add --archive-only to go without them",
             root.display()
         );
     }
     Ok(())
+}
+
+/// Fails if the disks of the job's timeline cannot be archived after the restore. `held` are the
+/// clusters that it replaces. Returns whether the service in `root` has such disks.
+pub(super) async fn check_disks(
+    root: &Path,
+    job: &Job,
+    held: &[&ClusterDir],
+) -> anyhow::Result<bool> {
+    let repository = &job.archive.repository;
+    let is_timeline = |spec: &supervisor::Spec| spec.cluster_id == repository.service();
+    let mut found = None;
+    if let Some(current) = held.iter().find(|cluster| is_timeline(&cluster.spec)) {
+        let cluster = ReplacedCluster {
+            dir: current.dir.clone(),
+            spec: current.spec.clone(),
+        };
+        found = Some((current.dir.clone(), cluster));
+    } else if let Some(dir) = replaced::find_holder(root, repository.service())? {
+        let mut all = supervisor::replaced::list(&dir)?.into_iter();
+        found = all.find(|old| is_timeline(&old.spec)).map(|old| (dir, old));
+    }
+    let Some((dir, cluster)) = found else {
+        return Ok(false);
+    };
+
+    let checked = replaced::check(repository, &dir, &cluster).await;
+    job.archive.explain(checked).context(
+        "the last writes cannot be restored, so nothing was changed; correct the cause and repeat \
+         the restore, or add --archive-only to go without them",
+    )?;
+    Ok(!cluster.unarchived_nodes().is_empty())
 }
 
 /// Whether the job's target may lie after the end of its archive.

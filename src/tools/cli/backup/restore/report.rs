@@ -1,11 +1,30 @@
 //! Describes the result of a restore of a whole service, as text and as JSON.
 
-use pontoon_backup::rules::Report;
+use pontoon_backup::rules::{Installed, Report};
 use pontoon_common::time::stamp;
 use pontoon_supervisor::replaced;
 
 use super::{Job, Outcome, RESTORE_GAP_MAX_MS};
 use crate::backup::shards::Printout;
+
+/// Describes the `installed` users and settings, and the configuration keys that were `inherited`.
+pub(super) fn of_rules(installed: &Installed, inherited: &[(String, String)]) -> Report {
+    let mut report = Report::of(installed);
+
+    // The configuration key applies until CONFIG SET has overridden it.
+    if report.settings.iter().all(|name| name != "allow-list")
+        && let Some((_, list)) = inherited.iter().rfind(|(key, _)| key == "allow_list")
+    {
+        report.allow_list.clone_from(list);
+    }
+    if !inherited.is_empty() {
+        let keys = Vec::from_iter(inherited.iter().map(|(key, _)| key.as_str())).join(", ");
+        report
+            .notes
+            .push(format!("the original's --set is saved for {keys}"));
+    }
+    report
+}
 
 /// Describes the `outcomes` of the `jobs`.
 pub(super) fn describe(jobs: &[Job], outcomes: &[Outcome]) -> Printout {
@@ -40,7 +59,7 @@ pub(super) fn describe(jobs: &[Job], outcomes: &[Outcome]) -> Printout {
     lines.extend([
         first.next_step.clone(),
         "each restored shard has a new cluster id; take a new full backup".into(),
-        Report::of(&first.installed).text("the backup"),
+        first.rules.text("the backup"),
     ]);
 
     if let Some(old_id) = first.old_cluster() {

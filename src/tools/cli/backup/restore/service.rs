@@ -8,25 +8,25 @@ mod load;
 
 use std::path::{Path, PathBuf};
 
-use anyhow::ensure;
+use anyhow::{bail, ensure};
 use serde::{Deserialize, Serialize};
 
 use pontoon_backup::chain;
 use pontoon_backup::rules::SavedRules;
-use pontoon_backup::shards::coverage::{self, Layout, RestoredShard};
+use pontoon_backup::shards::coverage::{self, Layout, RestoredShard, Tear};
 use pontoon_backup::target::Target;
 use pontoon_keyspace::shard::SlotMap;
 use pontoon_reconciler::restore::{self, Observed, Platform, Stage, Task, Verdict};
 use pontoon_reconciler::{EventKind, Reporter};
 use pontoon_supervisor::shards::{self, resize};
 use pontoon_supervisor::{
-    self as supervisor, ClusterDir, NodeSpec, SpecOverrides, StatusFile, managed, replaced,
-    restore_warnings,
+    self as supervisor, ClusterDir, NodeSpec, SavedSettings, SpecOverrides, StatusFile, managed,
+    replaced, restore_warnings,
 };
 
 use self::load::{current_rules, load_first_node, load_further_node};
 use super::super::{discard, rules};
-use super::{Job, NodeRestored, Outcome, is_unused, pair, remove_leftovers};
+use super::{Job, NodeRestored, Outcome, is_unused, last_writes, pair, remove_leftovers, report};
 use crate::cluster::growth;
 
 /// What a restore writes to.
@@ -126,6 +126,14 @@ impl Shard {
         is_known && has_data && !has_run
     }
 
+    /// Whether the current nodes belong to `timeline`, and have the same data as the loaded one.
+    fn has_loaded_all(&self, timeline: &str) -> bool {
+        let both = self.cluster.as_ref().zip(self.loaded.as_ref());
+        both.is_some_and(|(cluster, loaded)| {
+            cluster.spec.cluster_id == timeline && loaded.is_unchanged == Some(true)
+        })
+    }
+
     fn hold(dir: &Path) -> anyhow::Result<Shard> {
         Ok(Shard::new((dir.into(), supervisor::hold(dir)?)))
     }
@@ -154,6 +162,10 @@ pub(super) async fn create(
     );
 
     let clusters = shards::open(root, Some(count), overrides)?;
+    let saved = SavedSettings::read(root, jobs[0].inherited_settings(), &[]);
+    saved
+        .and_then(|saved| saved.save())
+        .inspect_err(|_| discard(root))?;
     if count > 1 {
         shards::begin_restore(root, b"")?;
     }
@@ -319,12 +331,16 @@ impl<'a> Restore<'a> {
         self.failure.map_or(Ok(self.outcomes), Err)
     }
 
+    fn held(&self) -> Vec<&ClusterDir> {
+        Vec::from_iter(self.shards.iter().filter_map(|s| s.cluster.as_ref()))
+    }
+
     async fn prepare(&mut self, at: usize) -> anyhow::Result<()> {
         if at >= self.jobs.len() || self.scope == Scope::NewService {
             return Ok(());
         }
 
-        let held = Vec::from_iter(self.shards.iter().filter_map(|s| s.cluster.as_ref()));
+        let held = self.held();
         match &self.jobs[at].rules {
             Some(given) => rules::check_revocations(held[at], given).await?,
             None => self.jobs[at].rules = current_rules(self.root, held[at], &held).await?,
@@ -348,6 +364,31 @@ impl<'a> Restore<'a> {
     fn restored(&self) -> impl Iterator<Item = &NodeRestored> {
         let loaded = self.shards.iter().filter_map(|shard| shard.loaded.as_ref());
         loaded.map(|loaded| &loaded.restored)
+    }
+
+    /// Fails if the loaded data would lack its last writes, or have only a part of a transaction.
+    async fn check_loaded(&self) -> anyhow::Result<()> {
+        let mut may_grow = false;
+        // A console retries the disks itself.
+        if self.pass == Pass::First && managed::refuse(self.root, "").is_ok() {
+            for (job, shard) in self.jobs.iter().zip(&self.shards) {
+                if !shard.has_loaded_all(job.archive.repository.service()) {
+                    may_grow |= last_writes::check_disks(self.root, job, &self.held()).await?;
+                }
+            }
+        }
+
+        let tear = self.loaded_shards().and_then(|loaded| Tear::find(&loaded));
+        if let Some(tear) = tear.filter(|_| !may_grow && !self.jobs[0].allows_partial_transactions)
+        {
+            bail!(
+                "the archive of shard {} lacks its part of a transaction that another shard has; \
+                 run `pontoon backup archive` first, choose a time that all archives cover, or \
+                 confirm with --allow-partial-transactions",
+                tear.shard
+            );
+        }
+        Ok(())
     }
 
     /// Whether the restore decides which shards the service has.
@@ -403,7 +444,7 @@ impl<'a> Restore<'a> {
         let command = format!("pontoon cluster start --dir {}", self.root.display());
         self.outcomes.push(Outcome {
             restored,
-            installed,
+            rules: report::of_rules(&installed, self.jobs[at].inherited_settings()),
             inventory,
             dir: shard.dir.clone(),
             next_step: format!("start the cluster with: {command}"),
@@ -507,6 +548,13 @@ impl Platform for Restore<'_> {
     }
 
     async fn accept(&mut self, layout: Layout) -> anyhow::Result<()> {
+        self.check_loaded().await?;
+        if self.scope == Scope::AllShards && managed::refuse(self.root, "").is_ok() {
+            let formed = self.held().into_iter().take_while(|old| old.spec.formed);
+            let ids = Vec::from_iter(formed.map(|old| old.spec.cluster_id.clone()));
+            replaced::record_shards(self.root, &ids)?;
+        }
+
         if self.scope == Scope::OneShard {
             let only = self.restored().next();
             if let Some(text) = only.and_then(|only| outdated_warning(only, self.layout.count)) {
