@@ -5,10 +5,13 @@ import signal
 import subprocess
 
 import pytest
+import redis
+from test_import_live import following
 
 from datasets import raw
 from harness import BIN, Cluster, pontoon, wait_for
 from ports import free_port
+from shards import Sharded
 
 ITEMS = [f"item:{number}" for number in range(100)]
 INDEX = """FT.CREATE index ON JSON PREFIX 1 doc: STOPWORDS 1 of SCHEMA $.tag AS tag TAG SORTABLE
@@ -95,11 +98,14 @@ def test_export_import_and_restore(source, target, backup, launch, tmp_path):
     assert definition(target) == definition(source)
     assert search(target) == FOUND
 
-    for method in ["psync", "scan"]:
-        imported(target, *address(source), "--flush", "--method", method)
+    runner(source)("FT.ALIASADD alias index")
+    for method in ["scan", "psync"]:
+        notes = imported(target, *address(source), "--flush", "--method", method)["notes"]
+        assert any("cannot list the aliases" in note for note in notes) == (method == "scan")
         assert contents(target) == expected
         assert definition(target) == definition(source)
         assert search(target) == FOUND
+    assert search(target, "alias") == FOUND
 
     backup("create", "--dir", source.dir)
     backup("verify")
@@ -184,6 +190,26 @@ def test_an_import_follows_changes(source, target, method):
     finally:
         process.kill()
     assert_followed(source, target)
+
+
+@pytest.mark.long
+def test_an_import_into_shards_follows_aliases(source, launch):
+    target, run = launch(Sharded, "hobbyist", 2, ["--unrestricted"]), runner(source)
+    add_old_index(source)
+    for alias in "kept index", "moved old", "removed index":
+        run(f"FT.ALIASADD {alias}")
+
+    with following(target) as follow:
+        running = follow(*address(source))
+        running.wait_for_line("the copy is complete")
+        for line in "ALIASUPDATE moved index", "ALIASDEL removed", "ALIASADD added index":
+            run(f"FT.{line}")
+        running.cut_over()
+
+    for alias in "kept", "moved", "added":
+        wait_for(alias, lambda name=alias: search(target, name) == FOUND)
+    with pytest.raises(redis.ResponseError):
+        search(target, "removed")
 
 
 @pytest.mark.long

@@ -12,6 +12,10 @@ use pontoon_term::progress::grouped;
 
 use super::options::ExistingData;
 
+/// The remedy for [`Changes::has_stale_keys`]. No import can tell those keys from the service's own.
+pub(crate) const REMOVE_STALE_KEYS: &str = "before you import again, delete the keys that the \
+                                            source no longer has, and then the key pontoon:import";
+
 /// Who reads the error, which determines how the remedy is worded.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Audience {
@@ -36,6 +40,8 @@ pub struct Changes {
     pub(crate) is_resumable: bool,
     /// Whether the import has ended for good, although it may have saved a checkpoint.
     pub(crate) is_abandoned: bool,
+    /// Whether a merge has left data that the source has flushed or moved since.
+    pub(crate) has_stale_keys: bool,
 }
 
 impl Leftovers {
@@ -82,13 +88,15 @@ impl Changes {
         let can_resume = self.is_resumable && !self.is_abandoned && !must_start_over;
 
         let remedy = match (audience, can_resume, existing_data) {
+            _ if self.has_stale_keys => REMOVE_STALE_KEYS,
+            _ if must_start_over => "do not use it before an import has completed",
             (Audience::Console, true, _) => {
-                "to resume, start the import again within a day, without replacing the data"
+                "to resume, start the import again within a day, without “Delete existing data \
+                 first”"
             }
             (Audience::Console, false, _) => {
-                "start the import again with the option to replace the existing data"
+                "start the import again with “Delete existing data first”"
             }
-            _ if must_start_over => "do not use it before an import has completed",
             (_, true, _) => "to resume, run the same command again within a day, without --flush",
             (_, false, ExistingData::Merge) => "run the same command again to import the rest",
             (_, false, _) => "run the import again with --flush, which deletes the partial data",

@@ -43,11 +43,16 @@ use pontoon_psync::{Conn, ImportCheckpoint, Uri};
 use self::indexes::Indexes;
 use self::session::COPYING;
 use self::topology::Topology;
+use super::leftovers::REMOVE_STALE_KEYS;
 use super::options::{Method, Options, Signals};
 use super::report::Report;
 use crate::read::control::{self, Control, Info};
 use crate::service::ONLY_DATABASE_0;
 use crate::shards::{Shards, owner};
+
+/// The value of the checkpoint key after a merge has left keys that the source has flushed. It does
+/// not expire, because those keys do not either.
+const STALE_KEYS: &[u8] = b"stale-keys";
 
 /// Imports a running server, all shards of its cluster, or the primary that a Sentinel names.
 pub(crate) fn run(
@@ -57,17 +62,28 @@ pub(crate) fn run(
     signals: &Signals,
 ) -> anyhow::Result<Report> {
     let result = import(options, uri, service, signals);
-    if result.is_err() && options.leftovers.lock().has_useless_checkpoint() {
-        // If the service is unreachable, the key expires by itself.
-        let _ = delete_checkpoint(options);
+    if result.is_err() {
+        // If the service is unreachable, the checkpoint stays until it expires.
+        let _ = retire_checkpoint(options);
     }
     result
 }
 
-fn delete_checkpoint(options: &Options) -> anyhow::Result<()> {
+/// Deletes or replaces the checkpoint of a failed import that cannot resume.
+fn retire_checkpoint(options: &Options) -> anyhow::Result<()> {
+    let changes = options.leftovers.lock();
+    let command: &[&[u8]] = if changes.has_stale_keys {
+        &[b"SET", IMPORT, STALE_KEYS]
+    } else if changes.has_useless_checkpoint() {
+        &[b"DEL", IMPORT]
+    } else {
+        return Ok(());
+    };
+    drop(changes);
+
     let shards = Shards::discover(&options.service, &mut options.service.open()?)?;
     let mut holder = shards.open(owner(IMPORT, shards.count()))?;
-    holder.ask(&[b"DEL", IMPORT]).map(drop)
+    holder.ask(command).map(drop)
 }
 
 fn import(
@@ -171,6 +187,7 @@ pub(crate) fn survey(
     let topology = Topology::discover(options, uri, Arc::default())?;
     let mut notes: Vec<String> = topology.description().into_iter().collect();
 
+    let mut has_snapshot = false;
     for (index, node) in topology.nodes.iter().enumerate() {
         // Every shard has its own copy of the function libraries.
         let mut visit = |item: Item| match item {
@@ -179,7 +196,10 @@ pub(crate) fn survey(
         };
 
         let found = match replicate::request_one(&topology, node)? {
-            Ok(source) => replicate::survey(source, &mut visit),
+            Ok(source) => {
+                has_snapshot = true;
+                replicate::survey(source, &mut visit)
+            }
             Err(reason) => scanner::survey(&topology, node, &reason, &mut visit),
         };
         for note in found.map_err(|error| topology.add_shard_context(node, error))? {
@@ -193,7 +213,7 @@ pub(crate) fn survey(
     for node in &topology.nodes {
         indexes.read(&mut Control::new(topology.connect(&node.uri)?)?)?;
     }
-    notes.extend(indexes.survey(visit)?);
+    notes.extend(indexes.survey(visit, has_snapshot)?);
     Ok(notes)
 }
 
@@ -212,6 +232,10 @@ fn checkpoint(options: &Options, service: &mut Conn) -> anyhow::Result<Option<Im
     {
         None => Ok(None),
         Some(COPYING) => service.ask(&[b"DEL", IMPORT]).map(|_| None),
+        Some(STALE_KEYS) => bail!(
+            "the service still holds data that the source flushed or moved during an earlier \
+             import; {REMOVE_STALE_KEYS}"
+        ),
         Some(text) => ImportCheckpoint::parse(text).context(occupied).map(Some),
     }
 }

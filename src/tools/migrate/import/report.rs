@@ -8,6 +8,7 @@ use std::time::Instant;
 use serde_json::json;
 
 use pontoon_common::limits::BULK_LEN_MAX;
+use pontoon_engine::command::args::is;
 use pontoon_keyspace::rdb::{Item, Value, auxiliary, file::Key, indexes};
 use pontoon_term::progress::grouped;
 
@@ -46,6 +47,8 @@ pub struct Report {
     pub(crate) functions: u64,
     /// Whether a file, snapshot or replication stream showed signs of search indexes.
     pub(crate) source_has_indexes: bool,
+    /// The database and name of each alias of an index that a snapshot or a change has mentioned.
+    pub(crate) aliases: BTreeSet<(u32, Vec<u8>)>,
     /// The number of changes applied after the initial copy.
     pub(crate) changes: u64,
     /// The offset at which an interrupted import was resumed.
@@ -96,6 +99,7 @@ impl Report {
             expired: 0,
             functions: 0,
             source_has_indexes: false,
+            aliases: BTreeSet::new(),
             changes: 0,
             resumed_at: None,
             skipped: Vec::new(),
@@ -129,11 +133,14 @@ impl Report {
             Item::Unsupported(key) if (1..=now).contains(&key.expire_at) => self.expired += 1,
             Item::Unsupported(key) => self.skip(key.db, &key.key, &key.why),
             Item::Dropped { db, key, what } => self.dropped(db, &key, what),
-            Item::About { name, .. } if name == indexes::FIELD => self.source_has_indexes = true,
+            Item::About { name, value } if name == indexes::FIELD => {
+                let (db, words) = indexes::parse_field(&value).unwrap_or_default();
+                self.note_definition(db, &words);
+            }
             Item::ModuleAux(name) if indexes::is_search_module(&name) => {
                 self.source_has_indexes = true;
             }
-            // Like an index's synonyms, these only configure a feature that Pontoon lacks.
+            // These only configure a feature that Pontoon lacks.
             Item::ModuleAux(name) if name == auxiliary::DICTIONARIES => self.note(
                 "the dictionaries of FT.DICTADD are not kept, because Pontoon has no FT.SPELLCHECK",
             ),
@@ -143,6 +150,16 @@ impl Report {
             Item::Empty { .. } | Item::About { .. } | Item::Size { .. } => {}
         }
         None
+    }
+
+    /// Takes note of a command that defines or removes an index or an alias.
+    pub(crate) fn note_definition(&mut self, db: u32, words: &[Vec<u8>]) {
+        self.source_has_indexes = true;
+        if let [name, alias, ..] = words
+            && name.get(..8).is_some_and(|start| is(start, "ft.alias"))
+        {
+            self.aliases.insert((db, alias.clone()));
+        }
     }
 
     /// Counts a key that is imported.
@@ -274,6 +291,20 @@ impl Report {
             let counts = compared.databases.iter();
             let counts = counts.map(|&(db, expected, found, _)| (db, expected.min(found)));
             self.keys = counts.filter(|(_, keys)| *keys > 0).collect();
+        }
+    }
+
+    /// Notes that a merge has left the service with more keys than the source has.
+    pub(crate) fn note_kept_keys(&mut self) {
+        let databases = self.compared.iter().flat_map(|result| &result.databases);
+        let surplus = databases.map(|&(_, expected, found, _)| found.saturating_sub(expected));
+        let count: u64 = surplus.sum();
+        if count > 0 {
+            self.note(format!(
+                "the service keeps {} keys that the source does not have, including any that an \
+                 earlier import copied and the source has deleted since",
+                grouped(count)
+            ));
         }
     }
 

@@ -98,6 +98,9 @@ pub(crate) fn run<'a, F: Follow<'a>>(
     }
     report.functions = functions;
     report.count_resumed_keys();
+    if options.merges() {
+        report.note_kept_keys();
+    }
     indexes.report(&mut report);
     report.unverified.sort();
     report.unverified.dedup();

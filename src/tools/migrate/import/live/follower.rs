@@ -274,7 +274,7 @@ impl<'a> Follower<'a> {
 
         requests::make_repeatable(&mut change.words);
         if requests::only_defines_index(&change) {
-            self.shard.report.source_has_indexes = true;
+            self.shard.report.note_definition(change.db, &change.words);
             // Shards refuse the command in a transaction. The cut-over copies the definitions.
             if self.shard.target.shard_count() > 1 {
                 return Ok(());
@@ -316,8 +316,7 @@ impl<'a> Follower<'a> {
     fn check_merge(&self, change: &Change) -> anyhow::Result<()> {
         let options = self.shard.session.topology.options;
         if options.merges() && requests::affects_unnamed_data(change) {
-            // A resumed import would meet the same change.
-            options.leftovers.abandon();
+            options.leftovers.lock().has_stale_keys = true;
             bail!(
                 "the source has run {}, which was not applied because it would also affect the \
                  service's own data; the source's earlier keys remain in the service",

@@ -165,11 +165,11 @@ pub(crate) fn was_repeated(change: &Change, error: &str) -> bool {
         && error == "ERR Library not found"
 }
 
-/// Whether `change` creates, alters or drops an index, or removes an alias, and changes no key.
+/// Whether `change` creates, alters or drops an index or an alias, and changes no key.
 pub(crate) fn only_defines_index(change: &Change) -> bool {
     match &change.words[..] {
         [name, _] => is(name, "ft.dropindex") || is(name, "ft.aliasdel"),
-        [name, ..] => is(name, "ft.create") || is(name, "ft.alter"),
+        [name, ..] => is(name, "ft.create") || is(name, "ft.alter") || is(name, "ft.aliasupdate"),
         [] => false,
     }
 }
