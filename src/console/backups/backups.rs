@@ -1,4 +1,4 @@
-//! Opens the archives of services and lists their backups. The other files of this crate add the
+//! Opens the archives of services. The other files of this crate add the lists of backups, the
 //! jobs, the schedule, retention and restores to [`Backups`].
 
 use std::collections::HashMap;
@@ -158,55 +158,6 @@ impl Backups {
         }
     }
 
-    /// Lists a service's backup files, oldest first, after validating their manifests.
-    ///
-    /// # Errors
-    /// Fails if an archive cannot be read or was rolled back. A damaged manifest is left out.
-    pub async fn list(&self, id: &str) -> Result<Vec<Backup>, Error> {
-        self.backups_in(id, None).await
-    }
-
-    /// Like [`Backups::list`], but if `only` names a timeline, reads just that one, so that a
-    /// corrupt archive of another timeline causes no error.
-    pub(crate) async fn backups_in(
-        &self,
-        id: &str,
-        only: Option<&str>,
-    ) -> Result<Vec<Backup>, Error> {
-        if let Some(remote) = self.services.remotes.of(id) {
-            return remote.backups();
-        }
-
-        let mut files = Vec::new();
-        for (cluster, seen) in self.store.timelines(id)?.into_iter().rev() {
-            if only.is_some_and(|timeline| timeline != cluster) {
-                continue;
-            }
-            let inventory = self.inventory(id, &cluster, seen).await?;
-            files.extend(inventory.manifests.iter().map(Backup::from));
-        }
-        Ok(files)
-    }
-
-    /// Lists a service's backup files for display. Uses the cached manifests unless files have been
-    /// added, so it may miss tampering. That is detected by the next backup, or when all manifests
-    /// are read again after the daily pruning.
-    pub async fn known_backups(&self, id: &str) -> Result<Vec<Backup>, Error> {
-        if let Some(remote) = self.services.remotes.of(id) {
-            return remote.backups();
-        }
-
-        let mut files = Vec::new();
-        for (cluster, seen) in self.store.timelines(id)?.into_iter().rev() {
-            let inventory = match self.cached_inventory(&cluster, seen) {
-                Some(cached) => cached,
-                None => Arc::new(self.inventory(id, &cluster, seen).await?),
-            };
-            files.extend(inventory.manifests.iter().map(Backup::from));
-        }
-        Ok(files)
-    }
-
     /// The inventory that was last read from a timeline, unless it lacks the manifest `seen`.
     pub(crate) fn cached_inventory(&self, cluster: &str, seen: u64) -> Option<Arc<Inventory>> {
         let cached = Inventory::cached(&self.manifest_cache.of(cluster));
@@ -219,7 +170,7 @@ impl Backups {
         cluster: &str,
         seen: u64,
     ) -> Result<Inventory, Error> {
-        let repository = self.open_repository(id, cluster, false).await?;
+        let repository = self.open_timeline(id, cluster).await?;
         Ok(Inventory::read(&repository, seen).await?)
     }
 
@@ -230,8 +181,20 @@ impl Backups {
         cluster: &str,
         seen: u64,
     ) -> Result<Inventory, Error> {
-        let repository = self.open_repository(id, cluster, false).await?;
+        let repository = self.open_timeline(id, cluster).await?;
         Ok(Inventory::read_remains(&repository, seen).await?)
+    }
+
+    /// Opens an archive for reading. One that is missing or has another master key is a conflict.
+    async fn open_timeline(&self, id: &str, cluster: &str) -> Result<Repository, Error> {
+        match self.open_repository(id, cluster, false).await {
+            Err(Error::Failed(error))
+                if matches!(error.downcast_ref(), Some(backup::Error::WrongKey(_))) =>
+            {
+                Err(Error::Conflict(error.to_string()))
+            }
+            opened => opened,
+        }
     }
 
     pub(crate) fn started_deployment(&self, id: &str) -> Result<Deployment, Error> {

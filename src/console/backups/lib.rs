@@ -13,6 +13,7 @@ mod database;
 pub mod deletion;
 mod interruptions;
 mod job;
+mod listing;
 mod master_key;
 mod ownership;
 pub mod pending_forks;
@@ -34,6 +35,7 @@ pub use backups::{
     verify_in,
 };
 pub use choice::{Resolved, RestoreOption};
+pub use listing::{Listing, UnreadableTimeline};
 pub use master_key::{
     accept_master_key, ensure_database_has_no_key, ensure_store_has_no_key, is_key_in_use,
 };

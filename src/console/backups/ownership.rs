@@ -1,17 +1,31 @@
-//! Decides which archives are this console's, so that a copy of a console's directory does not
-//! delete the archives of the original.
+//! Decides what belongs to this console, so that a copy of a console's directory neither controls
+//! the original's nodes nor deletes its archives.
 //!
 //! An archive names the service directory that writes to it, but that directory is long gone when
 //! the archive expires. The console therefore records its own directory together with that writer.
 //!
-//! Invariant: an archive of doubtful ownership stays in its store, and is reported.
+//! Invariants:
+//! - A copy that would control anything outside its directory starts only on request.
+//! - An archive of doubtful ownership stays in its store, and is reported.
 
+use anyhow::bail;
 use serde::{Deserialize, Serialize};
 
 use pontoon_backup::{self as backup, Repository, writer};
 use pontoon_console_provisioning::Error;
+use pontoon_console_provisioning::names::hashed;
 
 use crate::backups::Backups;
+
+/// The setting that stores the [`Home`].
+const HOME: &str = "directory";
+
+/// The directory in which the console last started.
+#[derive(Serialize, Deserialize)]
+struct Home {
+    identity: String,
+    location: String,
+}
 
 /// The directories that have last claimed an archive, each by its [`writer::identity`].
 #[derive(PartialEq, Eq, Serialize, Deserialize)]
@@ -26,6 +40,55 @@ fn setting(cluster: &str) -> String {
 }
 
 impl Backups {
+    /// Records the console's directory in its database. Call this before anything is started.
+    ///
+    /// # Errors
+    /// Fails if the database comes from another directory, whose console may still control the same
+    /// nodes, unless `take_over` is the value that the error names.
+    pub fn claim_directory(&self, take_over: Option<&str>) -> anyhow::Result<()> {
+        let dir = &self.store.dir;
+        let own = Home {
+            identity: writer::identity(dir)?,
+            location: writer::location(dir),
+        };
+
+        // The value differs for each copy, so it is harmless if it stays in the configuration.
+        let confirmation = format!("copy-{:.8}", hashed(&own.identity));
+        if let Some(original) = self.store.json::<Home>(HOME)?
+            && original.identity != own.identity
+            && take_over != Some(confirmation.as_str())
+            && let Some(shared) = self.shared_with_original()?
+        {
+            bail!(
+                "{} is a copy of the console at {}, and would control the same {shared}. If the \
+                 console has moved or was restored here, make sure that the original never runs \
+                 again, and start this one with --take-over {confirmation}",
+                dir.display(),
+                original.location
+            );
+        }
+        self.store.set_json(HOME, &own)
+    }
+
+    /// Names something outside the console's directory that the console controls.
+    fn shared_with_original(&self) -> anyhow::Result<Option<&'static str>> {
+        let services = &self.services;
+        let mut places = services.catalog.places();
+        if places.any(|(cloud, region)| services.remotes.has_region(&cloud.id, &region.id)) {
+            return Ok(Some("Kubernetes regions"));
+        }
+
+        let found = services.provider.found()?;
+        let mut has_containers = found.iter().any(|service| service.containers);
+        for service in self.store.services()? {
+            if services.pairs.get(&service.id)?.is_some() {
+                return Ok(Some("standby regions"));
+            }
+            has_containers |= services.catalog.engines(&service).is_some();
+        }
+        Ok(has_containers.then_some("containers on Docker hosts"))
+    }
+
     /// Fails unless the directory of the service `id` is, or can become, the archive's writer.
     pub(crate) async fn claim(&self, id: &str, repository: &Repository) -> Result<(), Error> {
         writer::claim(repository, &self.cluster_dir(id)?).await?;

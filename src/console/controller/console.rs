@@ -51,6 +51,8 @@ pub struct ConsoleConfig<'a> {
     pub provider: Arc<dyn Provider>,
     /// The key of the services that have encrypted disks.
     pub disk_key: Option<DiskKey>,
+    /// Confirms that `dir` is a copy that replaces its original.
+    pub take_over: Option<&'a str>,
 }
 
 /// The subsystems of one console, for the web server and for [`crate::operations`].
@@ -80,13 +82,16 @@ impl Console {
     /// Opens the console and resumes managing its services.
     ///
     /// # Errors
-    /// Fails if the database, the catalog or another file in the directory cannot be used, or if a
-    /// region or a service is in Kubernetes and `integrations` lacks that.
+    /// Fails if the database, the catalog or another file in the directory cannot be used, if a
+    /// region or a service is in Kubernetes and `integrations` lacks that, or if the directory is a
+    /// copy that would control the original's nodes.
     pub fn open(
         config: ConsoleConfig<'_>,
         integrations: &Integrations,
     ) -> anyhow::Result<Arc<Console>> {
+        let take_over = config.take_over;
         let console = Console::connect(config, integrations)?;
+        console.backups.claim_directory(take_over)?;
 
         console.encrypt_secrets()?;
         console.events.webhooks.start()?;
@@ -159,6 +164,7 @@ impl Console {
             events.clone(),
             rules,
             backups.clone(),
+            context.monitoring.clone(),
             launcher.clone(),
         );
 

@@ -17,6 +17,7 @@ use pontoon_backup::shards;
 use pontoon_console_backups::{Backups, Resolved};
 use pontoon_console_db::forks::{FORK_SETTING, fork_setting};
 use pontoon_console_db::{NewEvent, Store, Tombstone};
+use pontoon_console_monitoring::Monitoring;
 use pontoon_console_provisioning::backup::Forked;
 use pontoon_console_provisioning::catalog::{Plan, Runtime};
 use pontoon_console_provisioning::names::{checked_name, new_id};
@@ -85,6 +86,7 @@ pub(crate) struct Forks {
     events: Arc<EventLog>,
     rules: Arc<RulesCopier>,
     backups: Arc<Backups>,
+    monitoring: Arc<Monitoring>,
     launcher: Arc<Launcher>,
     /// Limits concurrent restores, each of which needs a process and disk space.
     permits: Semaphore,
@@ -96,6 +98,7 @@ impl Forks {
         events: Arc<EventLog>,
         rules: Arc<RulesCopier>,
         backups: Arc<Backups>,
+        monitoring: Arc<Monitoring>,
         launcher: Arc<Launcher>,
     ) -> Forks {
         Forks {
@@ -104,6 +107,7 @@ impl Forks {
             events,
             rules,
             backups,
+            monitoring,
             launcher,
             permits: Semaphore::new(limits::FORKS_MADE_MAX),
         }
@@ -592,12 +596,22 @@ impl Forks {
         }
     }
 
-    /// Gives the service `new` the schedule of the deleted service `old`, and takes that off the
-    /// list of deleted services.
+    /// Gives the service `new` the schedule and the alert rules of the deleted service `old`, and
+    /// takes that off the list of deleted services.
     fn end_undelete(&self, old: &str, tombstone: &Tombstone, new: &str) -> anyhow::Result<()> {
         self.store.set_backup_hour(new, tombstone.backup_hour)?;
         if let Some(window) = tombstone.window {
             self.store.set_window(new, window)?;
+        }
+        let next = &tombstone.next_release;
+        if self.services.catalog.release(next).is_some() {
+            self.store.set_release(new, next, false)?;
+        }
+
+        if let Some(rules) = &tombstone.alert_rules {
+            for shard in self.store.shard_ids(new)? {
+                self.monitoring.thresholds.restore_rules(&shard, rules)?;
+            }
         }
         self.store.remove_tombstone(old)
     }

@@ -39,6 +39,7 @@ use tokio::sync::SemaphorePermit;
 use utoipa::ToSchema;
 
 use pontoon_common::suggest::nearest;
+use pontoon_console_backups::Listing;
 use pontoon_console_db::accounts::tokens::Credential;
 use pontoon_console_db::{DetailedEvent, EventFilter, NewEvent};
 use pontoon_console_monitoring::alerts::rule::AlertMetric;
@@ -532,15 +533,16 @@ impl Operations {
         self.console.backups.list(id).await
     }
 
-    /// Like [`Operations::backups`], but uses the cached list if there is one.
+    /// Like [`Operations::backups`], but uses the cached list if there is one, and also returns the
+    /// timelines that cannot be opened.
     ///
     /// # Errors
     /// Fails if nothing is cached and the archive is unreadable, corrupt or slow to respond.
-    pub async fn known_backups(&self, id: &str) -> Result<Vec<Backup>, Error> {
+    async fn backup_listing(&self, id: &str) -> Result<Listing, Error> {
         let id = self.service(id)?.id;
         let console = self.console.clone();
         // The task outlives the timeout, so a later request finds the list in the cache.
-        let known = tokio::spawn(async move { console.backups.known_backups(&id).await });
+        let known = tokio::spawn(async move { console.backups.listing(&id).await });
         let late = |_| {
             Error::Conflict("the backup list is still loading; reload the page in a moment".into())
         };

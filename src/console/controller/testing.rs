@@ -29,6 +29,7 @@ pub fn console_with_one(dir: &Path) -> Arc<Console> {
 pub fn open(dir: &Path, integrations: &Integrations) -> anyhow::Result<Arc<Console>> {
     let config = ConsoleConfig {
         disk_key: None,
+        take_over: None,
         dir,
         catalog: &dir.join(CATALOG),
         engines: None,

@@ -27,4 +27,4 @@ pub use pontoon_backup::key::DatabaseKey;
 pub use primary_changes::Marker;
 pub use secrets::{IMPORT_SOURCE, STANDBY_INVITATION};
 pub use store::{ALERT, ARCHIVED, COMMAND, NewEvent, PASSWORD_READ, SIGN_IN, Store, automatic};
-pub use tombstones::{ENCRYPTED_DISKS, JOBS, Tombstone};
+pub use tombstones::{ALERT_RULES, ENCRYPTED_DISKS, JOBS, Tombstone};

@@ -18,6 +18,8 @@ use crate::store::{SET, Store};
 const TOMBSTONE: &str = "deleted";
 /// The per-service setting that says whether its disks should be encrypted.
 pub const ENCRYPTED_DISKS: &str = "encrypted-disks";
+/// The per-service setting that stores its alert rules.
+pub const ALERT_RULES: &str = "alerts";
 /// The per-service setting that lists its long jobs. A deleted service has it after an undelete.
 pub const JOBS: &str = "jobs";
 
@@ -42,6 +44,12 @@ pub struct Tombstone {
     pub window: Option<Window>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub backup_hour: Option<u8>,
+    /// The release of its scheduled upgrade; empty if there was none.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub next_release: String,
+    /// The value of its setting [`ALERT_RULES`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub alert_rules: Option<String>,
 }
 
 impl Tombstone {
@@ -68,6 +76,7 @@ impl Tombstone {
         };
 
         let encrypted_disks = setting(ENCRYPTED_DISKS)?.is_some_and(|value| value == "true");
+        let alert_rules = setting(ALERT_RULES)?;
         let count = u16::try_from(shards_in(db, &service.id)?.len())?;
         Ok(has_backups.then(|| Tombstone {
             shards: (count > 1).then_some(count),
@@ -86,6 +95,8 @@ impl Tombstone {
             encrypted_disks,
             window: Some(service.window),
             backup_hour: service.backup_hour,
+            next_release: service.next_release,
+            alert_rules,
         }))
     }
 

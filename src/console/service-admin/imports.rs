@@ -25,6 +25,7 @@ use pontoon_console_provisioning::limits::{
 };
 use pontoon_console_service_state::jobs::{JobKind, JobState};
 use pontoon_console_service_state::remote::TunnelGuard;
+use pontoon_console_service_state::wording::reworded;
 use pontoon_console_service_state::{EventLog, Services};
 use pontoon_control::model::{Connection, Service};
 use pontoon_net::outbound;
@@ -84,7 +85,7 @@ impl Import {
             // The first line only names the signals that the process now handles.
             Stage::Starting => self.advance(Stage::Copying),
             _ if line == IMPORT_IS_FOLLOWING => self.advance(Stage::Following),
-            _ => self.said = line.into(),
+            _ => self.said = reworded(line),
         }
     }
 }
@@ -247,14 +248,15 @@ impl Importer {
                 (JobState::Failed, text)
             }
             Err(error) => {
-                let text = format!("the import stopped: {error:#}");
+                let cause = reworded(&format!("{error:#}"));
+                let text = format!("the import stopped: {cause}");
                 self.events.note(Some(id), "problem", &text);
                 let state = if was_stopped {
                     JobState::Stopped
                 } else {
                     JobState::Failed
                 };
-                (state, format!("{error:#}"))
+                (state, cause)
             }
         };
         self.services.jobs.end(id, JobKind::Import, state, &text);
@@ -376,8 +378,8 @@ impl Importer {
             Some(_) => anyhow::bail!("{last}"),
             None => anyhow::bail!(
                 "the process was killed ({status}); the service may hold partial data; start the \
-                 import again to resume it or, if that is refused, with the option to replace the \
-                 existing data"
+                 import again to resume it or, if that is refused, with “Delete existing data \
+                 first”"
             ),
         }
     }
@@ -414,18 +416,13 @@ fn summary(report: Option<&serde_json::Value>, is_complete: bool) -> String {
     );
 
     let problems = report["problems"].as_array().into_iter().flatten();
-    // Include the notes only for an import that used SCAN. They state its consistency guarantees
-    // and whether the source's writers are paused.
+    // The notes name what was not copied, such as aliases, and the guarantees of a scan.
     let notes = report["notes"].as_array().into_iter().flatten();
-    let notes = notes.filter(|_| report["method"] == "scan");
     let remarks = problems.chain(notes).chain([&report["source_state"]]);
     for remark in remarks.filter_map(serde_json::Value::as_str) {
         text += &format!("; {remark}");
     }
-    text.replace(
-        "--writers-stopped",
-        "the option to stop the writers yourself",
-    )
+    reworded(&text)
 }
 
 /// Spawns `pontoon import`. The returned CA file must be kept until the process exits.
@@ -518,8 +515,8 @@ fn check_resumable(checkpoint: Option<&str>) -> Result<(), &'static str> {
         Some(checkpoint) if ImportCheckpoint::parse(checkpoint.as_bytes()).is_some() => Ok(()),
         // A new full copy needs an empty service, and clients may have written to it since.
         Some(_) => Err(
-            "only part of the data was copied; start the import again with the option to replace \
-             the existing data",
+            "only part of the data was copied; start the import again with “Delete existing \
+             data first”",
         ),
         // The import had not started, or had already finished.
         None => Err(
@@ -551,9 +548,9 @@ mod tests {
         let checkpoint = "0123456789abcdef0123456789abcdef01234567 1234 0";
         assert_eq!(check_resumable(Some(checkpoint)), Ok(()));
         let why = check_resumable(Some("copying")).unwrap_err();
-        assert!(why.contains("replace the existing data"), "{why}");
+        assert!(why.contains("Delete existing data"), "{why}");
         let why = check_resumable(None).unwrap_err();
-        assert!(!why.contains("replace"), "it may be in use: {why}");
+        assert!(!why.contains("Delete"), "it may be in use: {why}");
     }
 
     #[tokio::test]

@@ -18,6 +18,7 @@ pub mod status_cache;
 pub mod testing;
 mod tiering;
 pub mod webhooks;
+pub mod wording;
 
 pub use changes::Changes;
 pub use events::{EventLog, Report};

@@ -24,17 +24,17 @@ use pontoon_console_provisioning::Error;
 use pontoon_console_provisioning::catalog::{Plan, mib_text};
 use pontoon_console_provisioning::names::checked_name;
 use pontoon_console_provisioning::restore_target::{PointInTime, RestoreChoice};
+use pontoon_console_service_state::wording::reworded;
 use pontoon_control::model::{DesiredState, Overview, Role, Service};
 use pontoon_control::shards::service_of;
 
 use super::forms::{
     AtField, Confirmation, FieldError, FormState, check_typed_name, unknown_action,
 };
-use super::layout::{Fields, PageResult, csrf_field, field, file};
+use super::layout::{Fields, PageResult, capitalized, csrf_field, field, file};
 use super::notice::redirect_with_notice;
 use super::tabs::{Tab, tab_error, tab_page, unavailable};
 use super::user::SessionUser;
-use super::wording::reworded;
 use super::{jobs, standby};
 
 /// How long a request waits for a backup. The tab then shows the backup's progress.
@@ -258,6 +258,9 @@ async fn render(caller: &SessionUser, id: &str, form: &FormState) -> Result<Resp
     let overview = caller.operations.overview(id)?;
     let restorable = caller.operations.restorable_states(id).await;
     let window = restorable.as_ref().map(|states| &states.window);
+    let unreadable = restorable
+        .as_ref()
+        .map_or(&[][..], |states| &states.unreadable_timelines);
     // Restores and forks cover the whole service, so only its own page offers them.
     let may_change = service_of(id) == id
         && caller.operations.may(Role::Operator).is_ok()
@@ -286,7 +289,11 @@ async fn render(caller: &SessionUser, id: &str, form: &FormState) -> Result<Resp
         section.card {
             h2 { "Recovery window" }
             div #recovery-window data-refresh {
+                @for timeline in unreadable {
+                    p.notice.warning { (capitalized(&reworded(&timeline.description))) "." }
+                }
                 @match window {
+                    Ok(window) if window.to_ms.is_none() && !unreadable.is_empty() => {}
                     Ok(window) => { (history::timeline(window)) }
                     Err(error) => { (unavailable(error)) }
                 }

@@ -17,6 +17,7 @@ use pontoon_console_controller::forks::Undelete;
 use pontoon_console_provisioning::Error;
 use pontoon_console_provisioning::names::checked_name;
 use pontoon_console_service_state::jobs::JobState;
+use pontoon_console_service_state::wording::reworded;
 use pontoon_control::model::Role;
 
 use super::backups::plan_options;
@@ -25,7 +26,6 @@ use super::layout::{Fields, PageResult, csrf_field, error_response, field, page,
 use super::notice::redirect_with_notice;
 use super::tabs::{Tab, unavailable};
 use super::user::SessionUser;
-use super::wording::reworded;
 
 pub(crate) fn routes() -> Router<Arc<Console>> {
     Router::new().route("/deleted/{id}", get(ask).post(restore))

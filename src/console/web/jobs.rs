@@ -11,14 +11,14 @@ use maud::{Markup, html};
 use pontoon_console_provisioning::Error;
 use pontoon_console_service_admin::imports::{Import, Stage};
 use pontoon_console_service_state::jobs::{Job, JobKind, JobState};
+use pontoon_console_service_state::wording::reworded;
 use pontoon_control::model::{DesiredState, Overview, Role};
 use pontoon_control::shards::service_of;
 
-use super::layout::{Fields, csrf_field, field, link, plural, time};
+use super::layout::{Fields, capitalized, csrf_field, field, link, plural, time};
 use super::shards;
 use super::tabs::Tab;
 use super::user::SessionUser;
-use super::wording::sentence;
 
 /// The `action` of the form that dismisses an outcome.
 pub(crate) const DISMISS: &str = "dismiss-job";
@@ -192,5 +192,13 @@ impl JobList<'_> {
                 }
             }
         }
+    }
+}
+
+/// Like [`reworded`], as a sentence.
+fn sentence(text: &str) -> String {
+    match reworded(text).as_str() {
+        "" => String::new(),
+        text => format!("{}.", capitalized(text)),
     }
 }

@@ -43,7 +43,6 @@ mod standby;
 mod tabs;
 mod user;
 mod webhooks;
-mod wording;
 
 use std::sync::Arc;
 

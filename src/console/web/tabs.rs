@@ -6,13 +6,13 @@ use maud::{Markup, html};
 use pontoon_console_controller::shards::STALLED;
 use pontoon_console_provisioning::Error;
 use pontoon_console_service_state::jobs::JobKind;
+use pontoon_console_service_state::wording::reworded;
 use pontoon_control::model::{Health, Overview};
 use pontoon_control::shards::{id_of, service_of, split};
 
 use super::layout::{badge, capitalized, error_response, link, log_failure, page_with_heading};
 use super::problem::status_and_code;
 use super::user::SessionUser;
-use super::wording::reworded;
 use super::{jobs, plans, shards, standby};
 
 /// A tab of a service's page.

@@ -78,6 +78,10 @@ pub(super) struct Args {
     /// contacts no other host
     #[arg(long)]
     check: bool,
+    /// Confirm that this directory replaces the console from which it was copied, with the value
+    /// that the refused start has printed
+    #[arg(long, value_name = "VALUE", env = "PONTOON_CONSOLE_TAKE_OVER")]
+    take_over: Option<String>,
     /// Address to listen on for HTTPS
     #[arg(
         long,
@@ -468,6 +472,7 @@ pub(super) fn run(mut args: Args, integrations: &Integrations) -> anyhow::Result
             zone: dns_options.as_ref().map(|options| options.zone.clone()),
             provider: Arc::new(provider),
             disk_key,
+            take_over: args.take_over.as_deref(),
         };
         let console = Console::open(config, integrations)?;
         console.set_setting_check(pontoon_node::check_setting);

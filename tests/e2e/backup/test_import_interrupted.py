@@ -108,6 +108,6 @@ def test_an_import_of_the_console(new_console, new_peer, cause):
         "the event",
         lambda: [e["text"] for e in console.events(service_id) if "import stopped" in e["text"]],
     )
-    remedy = "replace the existing data" if cause == "cancellation" else "without replacing"
+    remedy = "with “Delete existing" if cause == "cancellation" else "without “Delete existing"
     assert "holds partial data" in text and remedy in text
-    assert "--flush" not in text
+    assert "--" not in text and "signal" not in text

@@ -103,8 +103,12 @@ def test_a_merge_keeps_the_services_data_when_the_source_flushes(
     error = running.cut_over(1)
     assert "would also affect the service's own data" in error and "--flush" not in error
     assert client.get("{b}own") == b"1" and client.fcall("f", 0) == 1
-    assert not client.exists(CHECKPOINT)
-    import_once(peer.uri, service, "--merge")
+
+    for _ in range(2):
+        assert "flushed or moved" in import_once(peer.uri, service, "--merge", code=1)
+    client.delete(CHECKPOINT)
+    notes = import_once(peer.uri, service, "--merge")["notes"]
+    assert any("keys that the source does not have" in note for note in notes)
 
 
 def test_a_merge_resumes_only_as_a_merge_and_counts_its_keys(service, new_peer, follow):
@@ -167,6 +171,14 @@ def test_the_console_refuses_the_service_itself_and_cleans_up_after_a_stop(new_c
     assert service.client().keys() == [b"own"]
 
     peer.client().set("key", 1)
+    console.api("POST", path, {"source": peer.uri})
+    wait_for_end("already holds data")
+    peer.client().acl_setuser("app", enabled=True, passwords=["+secret"])
+    console.api("POST", path, {"source": f"redis://app:wr%6Fng@127.0.0.1:{peer.port}"})
+    wait_for_end("WRONGPASS")
+    texts = " ".join(event["text"] for event in console.events(service_id))
+    assert "--" not in texts and "“Delete existing data first”" in texts
+
     console.api("POST", path, {"source": peer.uri, "replace": True})
     wait_for("the copy", lambda: is_copied(service, "psync"))
     console.api("DELETE", path)

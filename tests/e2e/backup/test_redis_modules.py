@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 import redis
-from test_import_live import Import
+from test_import_live import Import, import_once
 
 from harness import pontoon, wait_for
 
@@ -83,10 +83,15 @@ def assert_document(service, key):
 
 
 @pytest.fixture
-def source(new_peer, tmp_path):
+def module(tmp_path):
+    file, code = tmp_path / "module.so", Path(__file__).with_name("stand_in_modules.c")
+    subprocess.run(["cc", "-shared", "-fPIC", "-o", file, code], check=True)
+    return file
+
+
+@pytest.fixture
+def source(new_peer, module):
     """A Redis 8.8 that has a document, and writes empty auxiliary records."""
-    module, code = tmp_path / "module.so", Path(__file__).with_name("stand_in_modules.c")
-    subprocess.run(["cc", "-shared", "-fPIC", "-o", module, code], check=True)
     peer = new_peer("redis-8.8", "--loadmodule", module)
     peer.client().restore("first", 0, payload(document()[0]))
     return peer
@@ -165,3 +170,35 @@ def test_replicaof_applies_everything(new_cluster, source):
     service.command("REPLICAOF", "NO", "ONE")
     assert_document(service, "first")
     assert_document(service, "second")
+
+
+@pytest.mark.long
+def test_aliases_are_copied_and_synonyms_are_reported(new_console, new_peer, module):
+    scripts = {
+        "FT._LIST": "return {'books'}",
+        "FT.INFO": """return {'index_name', 'books', 'index_definition', {'key_type', 'HASH'},
+            'attributes', {{'identifier', 'title', 'attribute', 'title', 'type', 'TEXT'}}}""",
+        "FT.SYNDUMP": "return {}",
+        "FT.ALIASLIST": "return {err = 'ERR unknown command'}",
+    }
+    console, peer = new_console(), new_peer("redis-8.8", "--loadmodule", module, *scripts)
+    peer.client().mset(scripts)
+    service_id = console.create("hobbyist")
+    service, path = console.service(service_id), f"/services/{service_id}/import"
+
+    def results():
+        return [e["text"] for e in console.events(service_id) if "were imported" in e["text"]]
+
+    peer.client().set("FT.ALIASLIST", "return {'library'}")
+    peer.client().set("FT.SYNDUMP", "return {'novel', {'group'}, 'story', {'group'}}")
+    for flags in ["--dry-run"], []:
+        [problem] = import_once(peer.uri, service, *flags, code=3)["problems"]
+        assert "the synonyms of the index books" in problem
+    assert service.client().execute_command("FT.SEARCH", "library", "*") is not None
+
+    peer.client().mset(scripts)
+    console.api("POST", path, {"source": peer.uri, "replace": True})
+    wait_for("the copy", lambda: "following" in console.api("GET", path)[1]["said"])
+    console.api("POST", path + "/cut-over")
+    [text] = wait_for("the result", results)
+    assert "the data is complete" in text and "cannot list the aliases" in text

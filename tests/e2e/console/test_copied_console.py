@@ -1,8 +1,12 @@
-"""A copy of a console's directory leaves the original's backups alone."""
+"""A copy of a console's directory leaves the original's nodes and backups alone."""
 
+import re
 import shutil
 
 import pytest
+from test_browser import DOCKER_HOSTS
+from test_master_key import refusal
+from test_standby_regions import Side, create_standby, wait_following
 from test_stored_secrets import query
 
 from harness import pontoon, wait_for
@@ -57,3 +61,38 @@ def test_a_copy_neither_deletes_nor_replaces_backups(new_console, tmp_path):
     original.start()
     expire_deleted_services(original)
     assert archives() == [False, False]
+
+
+def test_a_copy_with_a_standby_region_starts_only_on_request(new_console, tmp_path):
+    original = new_console()
+    east = Side(original, original.create("hobbyist", "east"))
+    wait_following(east, create_standby(original, standby_of=east.id))
+    original.stop()
+
+    # Without the original's directory, the copy is as on another machine.
+    directory = shutil.copytree(original.dir, tmp_path / "copy", symlinks=True)
+    renamed = original.dir.rename(tmp_path / "renamed")
+    error = refusal(directory)
+    assert f"{original.dir}, and would control the same standby regions" in error
+    confirmation = re.search(r"--take-over \S+", error)[0].split()
+
+    # The confirmation applies to no other copy, and a renamed directory needs none.
+    other = shutil.copytree(renamed, tmp_path / "other")
+    assert "would control" in refusal(other, *confirmation)
+    new_console(directory=renamed).stop()
+    shutil.rmtree(renamed / "services")
+
+    new_console(*confirmation, directory=directory).stop()
+    new_console(directory=directory).wait_running(east.id)
+
+
+def test_a_copy_with_docker_hosts_is_refused(new_console, tmp_path):
+    hosts = tmp_path / "engines.toml"
+    hosts.write_text(DOCKER_HOSTS.format(tmp_path / "absent.sock"))
+    original = new_console("--engines", hosts)
+    assert original.api("POST", "/services", {"name": "shop", "plan": "hobbyist"})[0] == 201
+    original.stop()
+
+    directory = tmp_path / "copy"
+    shutil.copytree(original.dir, directory, ignore=shutil.ignore_patterns("services"))
+    assert "the same containers on Docker hosts" in refusal(directory, "--engines", hosts)

@@ -35,7 +35,7 @@ def test_only_allowed_servers_are_contacted(new_console, new_peer):
     console.api("POST", path, {"source": other.uri})
     wait_for(
         "the refusal",
-        lambda: any("--allow-outbound" in event["text"] for event in console.events(service_id)),
+        lambda: any("must allow this address" in e["text"] for e in console.events(service_id)),
     )
     wait_for("the import", lambda: console.api("POST", path, {"source": allowed.uri})[0] < 300)
     wait_for("the key", lambda: service.client().get("key") == b"value")

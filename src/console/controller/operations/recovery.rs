@@ -5,7 +5,9 @@
 use serde::Serialize;
 use utoipa::ToSchema;
 
-use pontoon_console_backups::{GRACE_DAYS, RecoveryWindow, Resolved, RestoreOption};
+use pontoon_console_backups::{
+    GRACE_DAYS, RecoveryWindow, Resolved, RestoreOption, UnreadableTimeline,
+};
 use pontoon_console_db::Tombstone;
 use pontoon_console_provisioning::backup::Forked;
 use pontoon_console_provisioning::restore_target::RestoreChoice;
@@ -27,6 +29,8 @@ pub struct Restorable {
     pub window: RecoveryWindow,
     /// The latest state, the newest full backup, and what recent restores replaced; newest first.
     pub restore_options: Vec<RestoreOption>,
+    /// The timelines whose backups are left out, because their archives cannot be opened.
+    pub unreadable_timelines: Vec<UnreadableTimeline>,
 }
 
 /// A service whose restore has been requested.
@@ -141,15 +145,18 @@ impl Operations {
     /// Like [`Operations::recovery_window`], but also lists the states that can be restored on
     /// every plan, such as the latest state and the newest full backup.
     pub async fn restorable_states(&self, id: &str) -> Result<Restorable, Error> {
-        let files = self.known_backups(id).await?;
+        let listing = self.backup_listing(id).await?;
+        let files = listing.files;
+        let mut unreadable_timelines = listing.unreadable;
         let backups = &self.console.backups;
         let mut window = backups.recovery_window(&self.overview(id)?, &files)?;
 
         // A service can be restored only to a time that all of its shards cover.
         let shards = self.console.shard_overviews(id)?;
         for shard in shards.iter().filter(|shard| shard.service.id != id) {
-            let files = self.known_backups(&shard.service.id).await?;
-            let other = backups.recovery_window(shard, &files)?;
+            let listing = self.backup_listing(&shard.service.id).await?;
+            unreadable_timelines.extend(listing.unreadable);
+            let other = backups.recovery_window(shard, &listing.files)?;
             window.from_index = None;
             window.to_index = None;
 
@@ -175,7 +182,12 @@ impl Operations {
         }
 
         let mut restore_options = backups.restore_options(id, &files, window.to_ms)?;
-        if let Some(option) = backups.joint_full_backup(id).await? {
+        if unreadable_timelines.iter().any(|timeline| timeline.newest) {
+            // Only the states that a restore has replaced remain.
+            restore_options.retain(|option| option.kept_until_ms.is_some());
+            window.from_ms = None;
+            window.to_ms = None;
+        } else if let Some(option) = backups.joint_full_backup(id).await? {
             restore_options.insert(restore_options.len().min(1), option);
         }
         // Only the whole service can be restored.
@@ -184,6 +196,7 @@ impl Operations {
         Ok(Restorable {
             window,
             restore_options,
+            unreadable_timelines,
         })
     }
 

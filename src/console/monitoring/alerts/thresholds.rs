@@ -16,7 +16,7 @@ use serde_json::json;
 use strum::{IntoStaticStr, VariantArray};
 use utoipa::ToSchema;
 
-use pontoon_console_db::{ALERT, Store, automatic};
+use pontoon_console_db::{ALERT, ALERT_RULES, Store, automatic};
 use pontoon_console_provisioning::{Error, now_ms};
 use pontoon_console_service_state::EventLog;
 use pontoon_console_service_state::events::Attachments;
@@ -170,7 +170,7 @@ impl State {
 
 /// The setting that stores a service's [`Rules`]. It is deleted with the service.
 fn setting_name(id: &str) -> String {
-    format!("alerts/{id}")
+    format!("{ALERT_RULES}/{id}")
 }
 
 /// The alert rules of all services, and the state of their alerts.
@@ -268,12 +268,26 @@ impl Thresholds {
     /// Gives a `shard` the rules of its `service`.
     pub fn copy_rules(&self, service: &str, shard: &str) -> Result<(), Error> {
         let shared = self.alert_state(service, Instant::now())?;
-        let trackers = shared.lock().rules.trackers.clone();
+        let rules = shared.lock().rules.clone();
+        self.add_rules(shard, &rules)
+    }
+
+    /// Gives a service the rules that a deleted service has `stored`.
+    pub fn restore_rules(&self, id: &str, stored: &str) -> anyhow::Result<()> {
+        Ok(self.add_rules(id, &serde_json::from_str(stored)?)?)
+    }
+
+    /// Adds the rules without the state of their alerts.
+    fn add_rules(&self, id: &str, rules: &Rules) -> Result<(), Error> {
         let change = AlertChange {
-            set: trackers.values().map(|tracker| tracker.rule).collect(),
+            set: rules
+                .trackers
+                .values()
+                .map(|tracker| tracker.rule)
+                .collect(),
             ..AlertChange::default()
         };
-        self.change_alerts(shard, &change).map(drop)
+        self.change_alerts(id, &change).map(drop)
     }
 
     /// Applies a service's rules to a new sample. With or without a sample, resolves the alerts of

@@ -7,10 +7,10 @@ use maud::{Markup, html};
 
 use pontoon_console_backups::{FullBackup, RecoveryWindow, Verification};
 use pontoon_console_provisioning::now_ms;
+use pontoon_console_service_state::wording::reworded;
 
 use super::point::utc;
 use crate::layout::{self, bytes, plural, time};
-use crate::wording::reworded;
 
 /// The maximum number of full backups shown. The API lists all of them.
 const BACKUPS_SHOWN_MAX: usize = 100;

@@ -307,6 +307,10 @@ async fn restore_options(service: &Service) -> Option<String> {
         return None;
     }
     let window = service.get("/recovery-window").await.ok()?;
+    for timeline in items(&window["unreadable_timelines"]) {
+        eprintln!("warning: {}", str_field(timeline, "description"));
+    }
+
     let options = &window["restore_options"];
     items(options).next()?;
 

@@ -1,12 +1,11 @@
 //! Rewords the messages of jobs for a page. Most come from the command line's own code, and advise
-//! its flags, which a page does not have. The events keep the original text.
+//! its flags, which a page does not have. Only the events of an import are reworded too, because
+//! nobody can add a flag to the console's import.
 //!
 //! Invariant: the result names no flag, command or signal.
 
-use super::layout::capitalized;
-
 /// The page's own words for a clause that contains the given text. The first match applies.
-const REWORDINGS: [(&str, &str); 7] = [
+const REWORDINGS: [(&str, &str); 12] = [
     (
         "--flush",
         "to replace the data, import again with “Delete existing data first”",
@@ -30,6 +29,20 @@ const REWORDINGS: [(&str, &str); 7] = [
     (
         "--accept-loss",
         "to accept the loss, choose “Delete anyway”",
+    ),
+    (
+        "relies on --writers-stopped",
+        "the result relies on your having stopped the writers",
+    ),
+    (
+        "--writers-stopped",
+        "stop the writers, and import again with “I will stop the writers myself”",
+    ),
+    ("use --pause 0", "the source must allow CLIENT PAUSE"),
+    ("--follow, import its primary", "import its primary instead"),
+    (
+        "--sentinel-primary",
+        "give the address of the primary instead of the Sentinel's",
     ),
     ("by a signal", "it was interrupted"),
 ];
@@ -71,7 +84,7 @@ fn without_remarks(text: &str) -> String {
 }
 
 /// Replaces or removes the clauses of `text` that are meant for the command line.
-pub(crate) fn reworded(text: &str) -> String {
+pub fn reworded(text: &str) -> String {
     let mut result = String::new();
     let mut clause = String::new();
     let text = without_remarks(text);
@@ -95,14 +108,6 @@ pub(crate) fn reworded(text: &str) -> String {
     result.trim_end_matches([' ', ';', ':', '.']).into()
 }
 
-/// Like [`reworded`], as a sentence.
-pub(crate) fn sentence(text: &str) -> String {
-    match reworded(text).as_str() {
-        "" => String::new(),
-        text => format!("{}.", capitalized(text)),
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -112,22 +117,22 @@ mod tests {
         for (text, expected) in [
             (
                 "no space (db 0: 3 keys): a--b",
-                "No space (db 0: 3 keys): a--b.",
+                "no space (db 0: 3 keys): a--b",
             ),
-            ("go back (--timeline a --full-backup)", "Go back."),
+            ("go back (--timeline a --full-backup)", "go back"),
             (
                 "killed (signal: 9 (SIGKILL)); try again",
-                "Killed; try again.",
+                "killed; try again",
             ),
-            ("refused; use --pause 0: NOPERM", "Refused; NOPERM."),
-            ("a gap; `pontoon backup restore` helps", "A gap."),
+            ("refused; use --force: NOPERM", "refused; NOPERM"),
+            ("a gap; `pontoon backup restore` helps", "a gap"),
             (
                 "interrupted by a signal; no change",
-                "It was interrupted; no change.",
+                "it was interrupted; no change",
             ),
-            ("unbalanced ) and ( é", "Unbalanced ) and ( é."),
+            ("unbalanced ) and ( é", "unbalanced ) and ( é"),
         ] {
-            assert_eq!(sentence(text), expected);
+            assert_eq!(reworded(text), expected);
         }
     }
 }
