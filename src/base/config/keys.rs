@@ -119,8 +119,8 @@ keys! {
     members: Vec<Member>, Tables, Vec::new(),
         "[{ id = 1, peer_addr = \"db1:7379\", client_addr = \"db1:6379\", announced = \"db1.example:6379\" }]";
     /// Set to true on exactly one node. That node creates the cluster once all members are
-    /// reachable and their logs are empty; the others wait for it. If it is the only member, run
-    /// `pontoon node --init` once before its first start.
+    /// reachable and their logs are empty; the others wait for it. Run `pontoon node --init` once
+    /// before its first start.
     bootstrap: bool, Switch, false, "";
 
     /// The password of the user `default`. Prefer password_file, because other processes may be

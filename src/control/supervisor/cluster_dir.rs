@@ -138,8 +138,8 @@ impl ClusterDir {
             // previous file.
             preflight::check_node(&text, &self.settings, self.check)?;
             replace(&path, text.as_bytes(), false)?;
-            // Create the marker file without which a single node does not create a cluster.
-            if !self.spec.formed && self.spec.nodes.len() == 1 && node.home.is_none() {
+            // Create the marker file without which a node does not create a cluster.
+            if self.spec.bootstraps(node) && node.home.is_none() {
                 data_dir::make_new(&dir.join("data"))?;
             }
         }
@@ -453,9 +453,7 @@ pub(crate) fn config_text(
         set("log_disk_cap_bytes", number(log)?);
     }
 
-    let first = spec.nodes.first().map(|n| n.id);
-    let bootstrap = !spec.formed && first == Some(node.id);
-    set("bootstrap", bootstrap.into());
+    set("bootstrap", spec.bootstraps(node).into());
     set("members", toml::Value::try_from(members)?);
 
     Ok(format!(

@@ -65,7 +65,7 @@ pub(crate) use placement::{has_refused, without_refusals};
 
 /// The marker file in a node's directory that records that its volume is lost.
 pub(crate) const LOST_MARKER: &str = "gone";
-/// The file in a single node's local directory that shows that its volume has been marked as new.
+/// The file in the first node's local directory that shows that its volume has been marked as new.
 const PREPARED_MARKER: &str = "volume-prepared";
 /// The file in a node's directory with the time since which its Docker host has been unreachable,
 /// in Unix milliseconds.
@@ -244,9 +244,9 @@ impl Container {
         } else if !has_data && self.node.began {
             self.remove(false).await?;
             return Err(self.mark_lost());
-        } else if !has_data && !self.spec.formed && self.spec.nodes.len() == 1 {
-            // A single node creates a cluster only in a volume that is marked as new. One that has
-            // been marked before, and is empty, may have lost data.
+        } else if !has_data && self.spec.bootstraps(&self.node) {
+            // A node creates a cluster only in a volume that is marked as new. One that has been
+            // marked before, and is empty, may have lost data.
             let prepared = self.node_dir().join(PREPARED_MARKER);
             if !had_volume || !pontoon_common::fs::exists(&prepared)? {
                 self.mark_new().await?;
@@ -395,14 +395,16 @@ impl Container {
             append_file(&mut archive, &name, &content)?;
         }
 
-        let link = crate::region::link_path(&self.dir);
-        match std::fs::read(&link) {
-            Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
-                append_absence(&mut archive, region_link::FILE_NAME)?;
-            }
-            read => {
-                let content = read.with_context(|| link.display().to_string())?;
-                append_file(&mut archive, region_link::FILE_NAME, &content)?;
+        for name in [region_link::FORMER_FILE_NAME, region_link::FILE_NAME] {
+            let link = self.dir.join(name);
+            match std::fs::read(&link) {
+                Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
+                    append_absence(&mut archive, name)?;
+                }
+                read => {
+                    let content = read.with_context(|| link.display().to_string())?;
+                    append_file(&mut archive, name, &content)?;
+                }
             }
         }
         Ok(archive.into_inner()?)

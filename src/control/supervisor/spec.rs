@@ -276,6 +276,11 @@ impl Spec {
         }
     }
 
+    /// Whether a node has yet to create the cluster.
+    pub(crate) fn bootstraps(&self, node: &Node) -> bool {
+        !self.formed && self.nodes.first().is_some_and(|first| first.id == node.id)
+    }
+
     /// Whether a node is a witness, which stores only the log.
     pub fn is_witness(&self, node: &Node) -> bool {
         node.witness.unwrap_or(self.plan.is_witness(node.id))

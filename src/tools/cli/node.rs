@@ -1,6 +1,8 @@
 //! `pontoon node`: loads the configuration and runs one node until it is stopped.
 
-use std::path::PathBuf;
+use std::fs::Permissions;
+use std::os::unix::fs::PermissionsExt;
+use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 
 use anyhow::{Context, anyhow, ensure};
@@ -36,7 +38,7 @@ pub(super) struct Args {
     /// Validate the configuration, and the files and addresses that it names, then exit
     #[arg(long)]
     check: bool,
-    /// Prepare the data directory for the first start of a cluster that has one member, then exit
+    /// Prepare the data directory of the bootstrap node for a new cluster's first start, then exit
     #[arg(long, conflicts_with_all = ["check", "print_config"])]
     init: bool,
     /// Log format
@@ -185,6 +187,12 @@ pub(super) fn run(args: Args) -> anyhow::Result<ExitStatus> {
         return Err(error);
     }
 
+    // The owner of a mount point may be another user, and a node must still start on it.
+    if let Err(error) = make_private(&config.data_dir) {
+        let dir = config.data_dir.display();
+        tracing::warn!(%error, "cannot close {dir} to other users; run chmod o= on it");
+    }
+
     node::process::prepare(&config)?;
     let shutdown = async {
         if let Err(error) = shutdown_signal().await {
@@ -202,6 +210,17 @@ pub(super) fn run(args: Args) -> anyhow::Result<ExitStatus> {
     result.map(|()| ExitStatus::Yes)
 }
 
+/// Creates the data directory, and limits it to its owner if every user has access. The files in it
+/// are created with the umask, which usually lets everybody read them.
+fn make_private(dir: &Path) -> std::io::Result<()> {
+    data_dir::make_folder(dir)?;
+    let mode = std::fs::metadata(dir)?.permissions().mode();
+    if mode & 0o007 == 0 {
+        return Ok(());
+    }
+    std::fs::set_permissions(dir, Permissions::from_mode(mode & 0o7700))
+}
+
 fn init(config: &config::Node) -> anyhow::Result<()> {
     let dir = &config.data_dir;
     let shown = dir.display();
@@ -215,14 +234,13 @@ fn init(config: &config::Node) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Fails if the node would create a cluster by itself in a directory that is not known to be new.
-/// It has no other member to ask, so a lost disk would look like its first start.
+/// Fails if the node could create a cluster in a directory that is not known to be new. If all
+/// members have lost their disks, nothing else distinguishes that from the first start.
 fn refuse_unprepared(config: &config::Node) -> anyhow::Result<()> {
     let dir = &config.data_dir;
     let has = |marker: &str| fs::may_exist(&dir.join(marker));
-    let is_alone = config.bootstrap && config.members.len() == 1;
     ensure!(
-        !is_alone || has(data_dir::CLUSTER) || has(data_dir::NEW),
+        !config.bootstrap || has(data_dir::CLUSTER) || has(data_dir::NEW),
         "{} has no data, so node {id} would create an empty cluster. If the disk is not mounted, \
          mount it. If the disk was lost, restore a backup or, if the cluster has other members, \
          start a node with a new id and run pontoon admin replace --old {id} --id NEW. If the \

@@ -177,6 +177,7 @@ class ManualCluster:
 @pytest.mark.long
 def test_nodes_started_by_hand_are_backed_up_and_restored(launch, backup, tmp_path):
     old = ManualCluster(tmp_path, "c-1")
+    pontoon("node", "--init", env=old.variables(1))
     nodes = [launch(Node, old.variables(node)) for node in (1, 2)]
     wait_for("a write", lambda: old.client(1).set("first", 1))
     full = wait_for("a full backup", lambda: backup("create", *old.flags, "--output", "json"))

@@ -18,7 +18,7 @@ def test_the_right_key_outlasts_a_wrong_one_until_it_is_retired(launch, tmp_path
     other = new_key(tmp_path / "other.key")
     right, right_id = key.read_text(), disk_key("list", key)
     wrong, wrong_id = other.read_text(), disk_key("list", other)
-    nodes = Nodes(tmp_path, "c-1", [1, 2, 3], witness=3)
+    nodes = Nodes(tmp_path, "c-1", [1, 2, 3], witness=3).init()
 
     def start():
         running = [nodes.start(launch, node, disk_key=key) for node in (1, 2, 3)]
@@ -68,9 +68,8 @@ def test_the_right_key_outlasts_a_wrong_one_until_it_is_retired(launch, tmp_path
 
 
 def test_a_command_that_generates_keys_is_refused(tmp_path):
-    nodes = Nodes(tmp_path, "c-1", [1])
+    nodes = Nodes(tmp_path, "c-1", [1]).init()
     variables = nodes.variables(1, disk_key_command=GENERATING)
-    pontoon("node", "--init", env=nodes.variables(1))
     for flags in ["--check"], []:
         done = pontoon("node", *flags, env=variables, check=False)
         assert done.returncode == KEY_ERROR and UNSTABLE in done.stderr, done.stderr

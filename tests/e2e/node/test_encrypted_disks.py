@@ -139,6 +139,10 @@ class Nodes:
         variables = {f"PONTOON_{key.upper()}": str(value) for key, value in keys.items()}
         return os.environ | variables | {"TMPDIR": str(self.disks / "tmp")}
 
+    def init(self):
+        pontoon("node", "--init", env=self.variables(1))
+        return self
+
     def start(self, launch, node, **more):
         return launch(Node, self.variables(node, **more), directory=self.data(node))
 
@@ -234,7 +238,7 @@ def test_no_file_shows_a_name_or_value(launch, new_peer, backup, tmp_path, is_en
         path = tmp_path / f"{new_key()[:8]}.key"
         return {"disk_key": write_keys(path, new_key())} if is_encrypted else {}
 
-    old = Nodes(tmp_path, "c-1", [1, 2, 3], witness=3)
+    old = Nodes(tmp_path, "c-1", [1, 2, 3], witness=3).init()
     running = {node: old.start(launch, node, **key()) for node in (1, 2, 3)}
     source = new_peer("redis-7.2", "--rdb-key-save-delay", 10_000)
     fill(source.client(), range(200))
@@ -292,7 +296,7 @@ def test_no_file_shows_a_name_or_value(launch, new_peer, backup, tmp_path, is_en
 def test_a_key_changes_online_and_a_wrong_one_harms_nothing(launch, tmp_path):
     first, second, third = new_key(), new_key(), new_key()
     file = write_keys(tmp_path / "disk.key", first)
-    nodes = Nodes(tmp_path, "c-1", [1, 2])
+    nodes = Nodes(tmp_path, "c-1", [1, 2]).init()
     encrypted = nodes.start(launch, 1, disk_key=file, scrub_interval_s=1)
     unencrypted = nodes.start(launch, 2)
     wait_for("a write", lambda: nodes.client(1).set("first", 1))
@@ -346,8 +350,7 @@ def test_a_key_changes_online_and_a_wrong_one_harms_nothing(launch, tmp_path):
 @needs_release("0.4.0")
 def test_an_earlier_release_does_not_spoil_an_encrypted_node(launch, tmp_path):
     key = write_keys(tmp_path / "disk.key", new_key())
-    nodes = Nodes(tmp_path, "c-1", [1])
-    pontoon("node", "--init", env=nodes.variables(1))
+    nodes = Nodes(tmp_path, "c-1", [1]).init()
     node = nodes.start(launch, 1, disk_key=key)
     wait_for("a write", lambda: nodes.client(1).set("first", 1))
     fill(nodes.client(1), range(50))
@@ -367,8 +370,7 @@ def test_an_earlier_release_does_not_spoil_an_encrypted_node(launch, tmp_path):
 
 def test_a_lost_data_key_is_corruption(launch, tmp_path):
     key = {"disk_key": write_keys(tmp_path / "disk.key", new_key())}
-    nodes = Nodes(tmp_path, "c-1", [1])
-    pontoon("node", "--init", env=nodes.variables(1))
+    nodes = Nodes(tmp_path, "c-1", [1]).init()
     node = nodes.start(launch, 1, **key)
     wait_for("a write", lambda: nodes.client(1).set("first", 1))
     node.stop()

@@ -135,7 +135,11 @@ def test_a_managed_service_fails_over_without_its_name_server(launch, name_serve
         lines = [f"{name} = {json.dumps(value)}\n" for name, value in settings.items()]
         config = tmp_path / f"{node}.toml"
         config.write_text("".join(lines) + f"members = [{members}]\n")
-        nodes[node] = launch(Node, [*name_server.prefix, BIN, "node", f"--config={config}"])
+        directory = tmp_path / f"node-{node}"
+        if node == 1:
+            pontoon("node", "--init", "--config", config, "--data-dir", directory)
+        command = [*name_server.prefix, BIN, "node", f"--config={config}"]
+        nodes[node] = launch(Node, command, directory=directory)
         password = (certs / "password").read_text().strip()
         tls = {"ssl": True, "ssl_ca_certs": certs / "ca.pem", "password": password}
         clients[node] = connect(port, socket_timeout=2, **tls)

@@ -7,6 +7,7 @@ import subprocess
 import pytest
 import redis
 import yaml
+from test_encrypted_disks import Nodes
 
 from harness import BIN, REPOSITORY, connect, pontoon, stop_process, wait_for
 from ports import free_port
@@ -74,6 +75,22 @@ def test_an_only_node_creates_its_cluster_once(tmp_path):
     assert [node.increment(), node.increment()] == [1, 2]
     assert "already in use" in pontoon("node", "--init", env=node.env, check=False).stderr
     node.assert_refuses_a_lost_disk()
+
+
+def test_nodes_that_all_lose_their_disks_create_no_empty_cluster(launch, tmp_path):
+    nodes = Nodes(tmp_path, "c-1", [1, 2, 3]).init()
+    running = [nodes.start(launch, node) for node in (1, 2, 3)]
+    wait_for("a write", lambda: nodes.client(1).set("key", "lost"))
+    for number, node in enumerate(running, 1):
+        node.stop()
+        shutil.rmtree(nodes.data(number))
+
+    for node in running:
+        node.start()
+    first = running[0].process
+    wait_for("an outcome", lambda: first.poll() is not None or nodes.client(1).set("key", "new"))
+    assert first.poll() is not None, "an empty cluster has acknowledged a write"
+    assert REFUSAL in running[0].log.read_text()
 
 
 def test_compose_creates_its_cluster_once_although_no_health_check_has_passed(tmp_path):

@@ -54,7 +54,7 @@ impl Container {
         self.create().await
     }
 
-    /// Creates the data directory in the volume, with the marker file that lets a new single node
+    /// Creates the data directory in the volume, with the marker file that lets the first node
     /// bootstrap. No sync is needed: the node syncs a new directory itself, and refuses to start
     /// if the marker is lost.
     pub(super) async fn mark_new(&self) -> anyhow::Result<()> {
