@@ -38,6 +38,9 @@ pub const FILE_NAME: &str = "region-link.json";
 pub const FORMER_FILE_NAME: &str = "region-link-former.json";
 /// The ALPN protocol name that distinguishes the link from a client.
 pub const ALPN: &[u8] = b"pontoon-region/1";
+/// How the error starts if a change of a user applies at the source, but the standby has not
+/// confirmed it.
+pub const NOT_DELIVERED: &str = "ERR the change is stored, but has not reached the standby region";
 const VERSION: u32 = 1;
 
 /// Takes over a connection to the client port that has asked for [`ALPN`]. It closes the connection

@@ -21,7 +21,7 @@ pub(crate) enum CommandError {
     PasswordNotFound,
     #[error("the service's release does not have the setting {0}; upgrade the service first")]
     Unsupported(String),
-    /// A change of users or settings applies, but a shard does not have it yet.
+    /// A change of users or settings applies, but a shard or the standby region lacks it so far.
     #[error("{0}")]
     Late(String),
     #[error("{0}")]

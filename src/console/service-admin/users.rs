@@ -190,9 +190,9 @@ impl Users {
         }
     }
 
-    /// Runs an ACL SETUSER. If a shard has not received the change yet, this records an event
-    /// instead of failing. The change applies anyway, and after an error the caller would never see
-    /// the new password.
+    /// Runs an ACL SETUSER. If a shard or the standby region has not received the change yet, this
+    /// records an event instead of failing. The change applies anyway, and after an error the
+    /// caller would never see the new password.
     async fn set_user<W: AsRef<[u8]>>(
         &self,
         id: &str,
@@ -311,8 +311,8 @@ impl Users {
                 continue;
             };
             let words = ["ACL", "SETUSER", "default", &format!("!{hash}")];
-            match execute(&mut session, &words).await {
-                Ok(_) => {}
+            match self.set_user(&id, &mut session, &words).await {
+                Ok(()) => {}
                 // The password has already been removed.
                 Err(CommandError::PasswordNotFound) => {}
                 // The primary is busy or unreachable. Retry in a later pass.

@@ -16,6 +16,7 @@ use pontoon_kube::names::{CLIENT_PORT, reason, request};
 use pontoon_kube::spec::PASSWORD_OVERLAP_SECONDS;
 use pontoon_login::console_cas::{self, CLIENT_CA, CLIENT_CRL, Current};
 use pontoon_login::revocation_lists::InvalidChange;
+use pontoon_net::region_link::NOT_DELIVERED;
 use pontoon_net::tls::peer::Credentials;
 use pontoon_net::uri::service_uri;
 use pontoon_resp::Value;
@@ -171,10 +172,18 @@ impl Pass<'_> {
             Vec::from(["ACL", "SETUSER", "default", "on", "resetpass"].map(String::from));
         words.extend(accepted.iter().map(|password| format!(">{password}")));
         let reply = self.session().await?.ask(&words).await;
-        if let Value::Error(text) = reply.context("cannot set the password")? {
-            // Report only the error code, because the rest of the reply may quote a password.
-            let code = text.split(' ').next().unwrap_or_default();
-            bail!("cannot set the password: the primary replied {code}");
+        match reply.context("cannot set the password")? {
+            // The change applies, so an absent standby must not keep an old password published.
+            Value::Error(text) if text.starts_with(NOT_DELIVERED) => {
+                let text = format!("password: {}", text.trim_start_matches("ERR "));
+                self.ctx.warn(self.cache, reason::PROBLEM, text).await;
+            }
+            Value::Error(text) => {
+                // Report only the error code, because the rest of the reply may quote a password.
+                let code = text.split(' ').next().unwrap_or_default();
+                bail!("cannot set the password: the primary replied {code}");
+            }
+            _ => {}
         }
 
         next.write(keys);

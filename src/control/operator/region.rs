@@ -150,6 +150,8 @@ impl Memory {
 pub(crate) struct Observation {
     /// The content of the nodes' link file, which has a private key.
     link_file: Option<String>,
+    /// The same for the link of a pair that has ended after a promotion.
+    former_link_file: Option<String>,
     has_invitation: bool,
     pub status: Option<RegionStatus>,
     /// Whether the nodes run a release without regions.

@@ -2,12 +2,14 @@
 //!
 //! `mirror` applies the source's batches at a standby, `held` makes them wait for the other shards,
 //! `visibility` decides what reads see meanwhile, `time` follows the source's clock, and `roles`
-//! changes the role. `suspension` stops the writes of a source that may have been superseded. The
-//! crate `pontoon-region` decides when to do each.
+//! changes the role. `suspension` stops the writes of a source that may have been superseded, and
+//! `deleted_users` keeps what its successor may lack. The crate `pontoon-region` decides when to do
+//! each.
 //!
 //! Invariant: while [`is_standby`] holds, only this module changes data. Commands, expiry and
 //! eviction cannot, because `Ctx::mutate` refuses them.
 
+pub mod deleted_users;
 pub mod held;
 pub mod mirror;
 pub mod restored;

@@ -14,6 +14,7 @@ use pontoon_proto::{RegionHello, RegionRole};
 use crate::connector::Peer;
 use crate::decision::{self, Step};
 use crate::primary::Primary;
+use crate::revocations::Revocations;
 use crate::suspension::{Contact, ask_if_active};
 use crate::wire::{self, Connection, DETACHED, Error};
 use crate::{Region, revocations, standby};
@@ -101,13 +102,13 @@ pub(crate) async fn call(
     let mut own = primary.hello(peer.link).await?;
     own.shard = region.shards.own().into();
     let unsent = primary.with(|core| revocations::unsent(region, core));
-    own.revocations = unsent.await?;
+    unsent.await?.put(&mut own);
 
     let (connection, theirs) = wire::call(&*region.connector, &peer, own.clone()).await?;
     primary.observe(&peer, &theirs).await?;
     let is_writable = matches!(theirs.role(), RegionRole::Source | RegionRole::Unpaired);
-    if is_writable && !own.revocations.is_empty() {
-        let sent = std::mem::take(&mut own.revocations);
+    let sent = Revocations::take(&mut own);
+    if is_writable && !sent.is_empty() {
         region.sent_revocations.send_replace(sent);
     }
     Ok((connection, own, theirs))

@@ -43,6 +43,7 @@ use pontoon_raft::group::Group;
 
 use self::connector::Connector;
 pub use self::decision::RESYNC;
+use self::revocations::Revocations;
 pub use self::shards::Service;
 use self::shards::Shards;
 pub use self::suspension::check_generation;
@@ -60,8 +61,8 @@ pub struct Region {
     follower: watch::Sender<String>,
     /// The token with which an operator is waiting for a handover, or 0.
     handover: watch::Sender<u64>,
-    /// The lists of revocations that the other region has last received from this node.
-    sent_revocations: watch::Sender<String>,
+    /// The revocations that the other region has last received from this node.
+    sent_revocations: watch::Sender<Revocations>,
     /// Held during an operator's change.
     changing: tokio::sync::Mutex<()>,
     /// Held while a switchover for the standby's sake is prepared; see `gap`.

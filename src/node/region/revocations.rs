@@ -1,16 +1,18 @@
-//! Carries the revocations of client certificates from a superseded source to its successor, which
-//! may not have received the latest ones before its forced promotion.
+//! Carries the revocations of client certificates and the deletions of users from a superseded
+//! source to its successor, which may not have received the latest ones before its forced
+//! promotion.
 //!
 //! Invariant: a superseded service asks for no copy until its successor has committed them.
 
 use pontoon_common::background;
 use pontoon_engine::EngineState;
-use pontoon_engine::region::{self, Role};
+use pontoon_engine::region::{self, Role, deleted_users};
 use pontoon_keyspace::SystemTables;
 use pontoon_keyspace::region::Stage;
 use pontoon_keyspace::system::Table;
 use pontoon_login::console_cas::CLIENT_CRL;
 use pontoon_login::revocation_lists;
+use pontoon_proto::{RegionDeletedUser, RegionHello};
 
 use crate::Region;
 use crate::primary::Primary;
@@ -22,24 +24,72 @@ fn stored(core: &EngineState) -> String {
     lists.map_or_else(String::new, |text| String::from_utf8_lossy(text).into())
 }
 
-/// The lists that this service has yet to send to its successor; empty if there are none. The other
-/// shards only copy those of shard 0.
-pub(crate) fn unsent(region: &Region, core: &EngineState) -> String {
-    if region::role(core) != Role::Standby(Stage::Superseded) || region.shards.own() != 0 {
-        return String::new();
-    }
-
-    let lists = Some(stored(core)).filter(|lists| *lists != *region.sent_revocations.borrow());
-    lists.unwrap_or_default()
+/// What a superseded source sends with its first message.
+#[derive(Clone, Default, PartialEq)]
+pub(crate) struct Revocations {
+    lists: String,
+    users: Vec<RegionDeletedUser>,
 }
 
-/// Adds the revocations in the other region's `lists`, unless this service is a standby.
+impl Revocations {
+    pub(crate) fn is_empty(&self) -> bool {
+        *self == Revocations::default()
+    }
+
+    pub(crate) fn put(self, hello: &mut RegionHello) {
+        hello.revocations = self.lists;
+        hello.deleted_users = self.users;
+    }
+
+    pub(crate) fn take(hello: &mut RegionHello) -> Revocations {
+        Revocations {
+            lists: std::mem::take(&mut hello.revocations),
+            users: std::mem::take(&mut hello.deleted_users),
+        }
+    }
+}
+
+/// The revocations that this service has yet to send to its successor. The other shards only copy
+/// those of shard 0.
+pub(crate) fn unsent(region: &Region, core: &EngineState) -> Revocations {
+    if region::role(core) != Role::Standby(Stage::Superseded) || region.shards.own() != 0 {
+        return Revocations::default();
+    }
+
+    let to_wire = |(name, time_ms): deleted_users::Deletion| RegionDeletedUser {
+        name: name.into(),
+        time_ms,
+    };
+    let own = Revocations {
+        lists: stored(core),
+        users: deleted_users::list(core).into_iter().map(to_wire).collect(),
+    };
+    let unsent = Some(own).filter(|own| *own != *region.sent_revocations.borrow());
+    unsent.unwrap_or_default()
+}
+
+/// Adds the other region's revocations, unless this service is a standby.
 pub(crate) async fn receive(
     region: &Region,
     primary: Primary<'_>,
-    lists: String,
+    theirs: Revocations,
 ) -> Result<(), Error> {
-    if lists.is_empty() || primary.with(|core| region::is_standby(core)).await? {
+    if theirs.is_empty() || primary.with(|core| region::is_standby(core)).await? {
+        return Ok(());
+    }
+
+    for user in &theirs.users {
+        let adopted = primary.commit(|core| deleted_users::adopt(core, &user.name, user.time_ms));
+        if adopted.await? {
+            let name = String::from_utf8_lossy(&user.name);
+            tracing::warn!(user = ?name, "deleted a user that the old source had deleted");
+        }
+    }
+    add_lists(region, primary, theirs.lists).await
+}
+
+async fn add_lists(region: &Region, primary: Primary<'_>, lists: String) -> Result<(), Error> {
+    if lists.is_empty() {
         return Ok(());
     }
 

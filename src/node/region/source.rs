@@ -8,7 +8,7 @@ use std::time::Duration;
 use futures_util::StreamExt;
 use tokio::time::Instant;
 
-use pontoon_engine::region::{self, Role, StandbyShards, held, roles};
+use pontoon_engine::region::{self, Role, StandbyShards, deleted_users, held, roles};
 use pontoon_engine::{EngineState, tiering};
 use pontoon_keyspace::region::{Pairing, Stage};
 use pontoon_keyspace::shard::Ownership;
@@ -21,6 +21,7 @@ use pontoon_wal::Log;
 
 use crate::history::{self, Verdict};
 use crate::primary::{Primary, record_up};
+use crate::revocations::Revocations;
 use crate::wire::{Body, Connection, Error, Reader, Writer};
 use crate::{Region, decision, driver, gap, revocations, shards};
 
@@ -139,7 +140,7 @@ async fn answer<'a>(
         theirs.endpoint.clear();
     }
     primary.observe(&peer, &theirs).await?;
-    revocations::receive(region, primary, std::mem::take(&mut theirs.revocations)).await?;
+    revocations::receive(region, primary, Revocations::take(&mut theirs)).await?;
 
     let own = primary.hello(peer.link).await?;
     connection.writer.send(Body::Hello(own)).await?;
@@ -360,6 +361,8 @@ fn record_progress(primary: Primary<'_>, core: &mut EngineState, progress: &Regi
         listed: shards::count(progress.listed_shards),
         map_epoch: progress.map_epoch,
     };
+
+    deleted_users::forget(core, progress.current_ms);
 
     let step = CLAIM_STEP_LEN.min(region_source::log_limit_bytes(primary.group) / 16);
     roles::record_standby(core, |pairing| {

@@ -1,7 +1,10 @@
 //! What clients see of a standby region: its role and link in INFO, and the scripts that they load.
-//! It also gives the link its connections, from the other region and between the shards.
+//! It also gives the link its connections, from the other region and between the shards. Changes
+//! of users wait for their `delivery` to the standby.
 //!
 //! Invariant: nothing here changes the data, which must stay equal to the source's.
+
+pub(crate) mod delivery;
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
@@ -9,6 +12,7 @@ use std::sync::{Arc, OnceLock};
 use anyhow::Context;
 use bytes::Bytes;
 use parking_lot::Mutex;
+use tokio::runtime::Handle;
 
 use pontoon_engine::EngineState;
 use pontoon_engine::command::CommandError;
@@ -43,6 +47,8 @@ pub(crate) struct RegionState {
     /// Takes the other region's connections, once the node has started.
     pub receiver: OnceLock<Receiver>,
     pub shard_receiver: OnceLock<ShardReceiver>,
+    /// The runtime of the link's tasks.
+    runtime: OnceLock<Handle>,
     /// The scripts that clients have loaded into a standby, by SHA-1. They are not replicated, so
     /// clients load them again after a failover or a promotion, as with Redis.
     scripts: Mutex<BTreeMap<Vec<u8>, Bytes>>,
@@ -50,6 +56,7 @@ pub(crate) struct RegionState {
 
 /// Sets who gets the connections from the other region, and those from this service's shards.
 pub fn set_receivers(server: &Server, of_region: Receiver, of_shards: ShardReceiver) {
+    let _ = server.live.region.runtime.set(Handle::current());
     let _ = server.live.region.receiver.set(of_region);
     let _ = server.live.region.shard_receiver.set(of_shards);
 }

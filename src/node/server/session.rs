@@ -229,6 +229,8 @@ pub struct Execution {
     pub(crate) needs_coordinator: bool,
     /// What has aborted this routed session's transaction. Its client sees only the reply to EXEC.
     pub(crate) queue_error: Option<CommandError>,
+    /// The request has changed a user, and its reply must wait for the standby region.
+    pub(crate) awaits_delivery: bool,
 }
 
 /// What a request keeps from one attempt to the next. It is reset once the request is answered, has

@@ -12,7 +12,7 @@ from kube.api import ApiError, wait_for
 from kube.caches import column
 from kube.layout import PLANE_IP
 from kube.writer import model_of
-from regions import dev
+from regions import dev, wait_problem
 
 INVITATION = "invitation.json"
 
@@ -411,3 +411,19 @@ def test_a_cache_pairs_with_a_service_outside_kubernetes(far, new_cluster, tmp_p
     assert not ask(cache, "promote")
     cache.command("SET", "key", "from the cache")
     wait_for("the write", lambda: service.command("GET", "key") == "from the cache")
+
+    # This answer is what stops the writes of an old source that has kept running.
+    assert not ask(cache, "detach")
+    wait_problem(service, "has ended the pair")
+
+
+@pytest.mark.long
+def test_a_password_is_rotated_while_the_standby_is_stopped(namespace, far):
+    east, west = new_pair(namespace, far)
+    old = east.connection()["password"]
+    set_stopped(west, True)
+
+    east.request("rotate-password")
+    wait_for("the new password", lambda: east.connection()["password"] != old)
+    late = "has not reached the standby region"
+    wait_for("the warning", lambda: any(late in text for text in east.events("Problem")))

@@ -1,4 +1,4 @@
-"""A source that may have been superseded refuses writes, and hands over its revocations."""
+"""A source that may have been superseded refuses writes, and no removal of access is lost."""
 
 import contextlib
 
@@ -167,3 +167,69 @@ def test_a_forced_promotion_loses_no_revocation_once_the_old_source_returns(
     wait_equal(west, east)
     for service in west, east:
         assert [user_at(service, one) for one in (good, early, late)] == ["app", CLOSED, CLOSED]
+
+
+def set_user(service, name, password="secret"):
+    service.client().execute_command("ACL", "SETUSER", name, "on", f">{password}", "~*", "+@all")
+
+
+def users(service):
+    return set(service.client().acl_users()) - {"default"}
+
+
+@pytest.mark.parametrize("shards", [1, 2])
+def test_a_forced_promotion_undoes_no_acknowledged_removal_of_access(
+    new_cluster, launch, stack, shards
+):
+    if shards == 1:
+        east = new_cluster("hobbyist", "--unrestricted")
+        west, link = start_standby(stack, east, "hobbyist", "--unrestricted", round_trip=0.4)
+    else:
+        east, west, link = start_pair(launch, stack, shards, "hobbyist", "--unrestricted")
+    for name in "deleted", "disabled", "queued", "own", "late":
+        set_user(east, name)
+    wait_for("the users", lambda: "late" in users(west))
+    source, standby = east.client(), west.client()
+
+    assert source.acl_deluser("deleted") == 1
+    assert "deleted" not in users(west)
+    source.execute_command("ACL", "SETUSER", "disabled", "off")
+    assert "off" in standby.acl_getuser("disabled")["flags"]
+    # With shards, no transaction changes users, and a deletion closes the user's own connection.
+    if shards == 1:
+        assert source.pipeline().set("key", 1).acl_deluser("queued").execute() == [True, 1]
+        assert "queued" not in users(west)
+        assert east.client(username="own", password="secret").acl_deluser("own") == 1
+        assert "own" not in users(west)
+
+    cut_at_rest(link, west)
+    set_user(east, "new")
+    for _ in "the deletion", "its repetition":
+        with pytest.raises(redis.ResponseError, match="has not reached the standby region"):
+            source.acl_deluser("late")
+        assert "late" not in users(east)
+
+    dev("promote", west, "--force")
+    link.heal()
+    wait_for("the old source's deletion", lambda: "late" not in users(west))
+
+
+def test_an_old_source_deletes_no_user_that_was_created_again(new_cluster, stack):
+    east = new_cluster("hobbyist", "--unrestricted")
+    for name in "early", "repeated", "gone":
+        set_user(east, name)
+    west, link = start_standby(stack, east, "hobbyist", "--unrestricted")
+    east.client().acl_deluser("early")
+    cut_at_rest(link, west)
+    with contextlib.suppress(redis.ResponseError):
+        east.client().acl_deluser("repeated", "gone")
+    east.stop()
+
+    dev("promote", west, "--force")
+    assert west.client().acl_deluser("repeated") == 1
+    for name in "early", "repeated":
+        set_user(west, name, "another")
+    link.heal()
+    east.start()
+    wait_equal(west, east)
+    assert users(west) == users(east) == {"early", "repeated"}

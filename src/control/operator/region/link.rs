@@ -13,7 +13,7 @@ use serde_json::json;
 use pontoon_control::invitation::Invitation;
 use pontoon_kube::names::{CLIENT_PORT, reason};
 use pontoon_kube::region::INVITATION_KEY;
-use pontoon_net::region_link::{End, FILE_NAME, Link, parse_secret};
+use pontoon_net::region_link::{End, FILE_NAME, FORMER_FILE_NAME, Link, parse_secret};
 
 use super::Role;
 use crate::context::{hosts, names};
@@ -24,6 +24,8 @@ use crate::reconcile::Pass;
 /// The keys in the Secret `NAME-keys` of this cache's end of the link, and of the invited end.
 const OWN_END: &str = "region-link";
 const INVITED_END: &str = "region-link-invited";
+/// The key in that Secret of this cache's end of a link that has ended after a promotion.
+const FORMER_END: &str = "region-link-former";
 /// The key in that Secret of the nodes' link file, which the other shards read there.
 const SHARED_FILE: &str = "region-link-file";
 /// The annotation of a pod with the version of its Secret, while that has a link file.
@@ -33,7 +35,16 @@ fn read_end(keys: &OwnSecret, key: &str) -> Option<Link> {
     parse_secret(keys.get(key)).ok()
 }
 
-pub(super) fn remove_link(keys: &mut OwnSecret) {
+/// Revokes the link of a pair that has ended in this `generation`. After a promotion, the nodes
+/// keep it as the former link, because the old source may still be running.
+pub(super) fn end_link(keys: &mut OwnSecret, generation: u64) {
+    if let Some(link) = read_end(keys, OWN_END).filter(|_| generation > 1) {
+        keys.set(FORMER_END, json!(link));
+    }
+    remove_link(keys);
+}
+
+fn remove_link(keys: &mut OwnSecret) {
     keys.remove(OWN_END);
     keys.remove(INVITED_END);
     keys.remove(SHARED_FILE);
@@ -81,12 +92,14 @@ impl Pass<'_> {
     pub(crate) async fn ensure_link(&mut self, keys: &mut OwnSecret) -> anyhow::Result<()> {
         if self.is_copy() {
             remove_link(keys);
+            keys.remove(FORMER_END);
         } else if self.is_first_copy() {
             self.accept_invitation(keys).await?;
         } else if self.state.region.role == Role::None {
             self.offer_link(keys)?;
         }
 
+        self.region.former_link_file = read_end(keys, FORMER_END).map(|end| json!(end).to_string());
         self.region.link_file = read_end(keys, OWN_END).map(|mut link| {
             if let Some(peer) = self.region_options().peer_endpoint {
                 link.peer = peer;
@@ -107,10 +120,12 @@ impl Pass<'_> {
         Ok(())
     }
 
-    /// At a shard other than 0, takes the link file of shard 0.
+    /// At a shard other than 0, takes the link files of shard 0.
     pub(crate) fn inherit_link(&mut self) {
         let keys = self.first_keys().filter(|_| !self.is_copy());
-        self.region.link_file = keys.and_then(|mut keys| keys.remove(SHARED_FILE));
+        let mut keys = keys.unwrap_or_default();
+        self.region.link_file = keys.remove(SHARED_FILE);
+        self.region.former_link_file = keys.remove(FORMER_END);
     }
 
     fn is_first_copy(&self) -> bool {
@@ -166,11 +181,16 @@ impl Pass<'_> {
         Ok(())
     }
 
-    /// Puts the link file into the Secret of a data node, where it is beside the peer CA.
+    /// Puts the link files into the Secret of a data node, where they are beside the peer CA.
     pub(crate) fn mount_link(&self, secret: &mut OwnSecret, is_witness: bool) {
-        match self.region.link_file.as_ref().filter(|_| !is_witness) {
-            Some(text) => secret.set(FILE_NAME, text),
-            None => secret.remove(FILE_NAME),
+        for (name, file) in [
+            (FILE_NAME, &self.region.link_file),
+            (FORMER_FILE_NAME, &self.region.former_link_file),
+        ] {
+            match file.as_ref().filter(|_| !is_witness) {
+                Some(text) => secret.set(name, text),
+                None => secret.remove(name),
+            }
         }
     }
 
@@ -180,7 +200,8 @@ impl Pass<'_> {
         let name = pod.name_any();
         let key = ObjectRef::new(&name).within(names(self.cache).namespace);
         let secret = self.ctx.stores.secrets.get(&key);
-        let linked = secret.filter(|s| s.data.iter().any(|data| data.contains_key(FILE_NAME)));
+        let is_link = |key: &String| key == FILE_NAME || key == FORMER_FILE_NAME;
+        let linked = secret.filter(|s| s.data.iter().any(|data| data.keys().any(is_link)));
         let version = linked.and_then(|secret| secret.resource_version());
         if pod.annotations().get(LINK_VERSION) == version.as_ref() {
             return Ok(());

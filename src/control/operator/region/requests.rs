@@ -301,7 +301,9 @@ impl Pass<'_> {
                 (reason::COPYING, text.into())
             }
             Kind::Detach => {
-                link::remove_link(keys);
+                // A repeated request finds the generation reset, so use the first attempt's.
+                let started = self.state.region.requests.started.as_ref();
+                link::end_link(keys, started.map_or(0, |started| started.generation));
                 keys.save(self.ctx, self.cache).await?;
                 self.wake_shards();
                 self.state.region.has_followed = false;

@@ -105,6 +105,7 @@ pub fn attach(
 /// Makes a source forget its standby.
 pub fn detach(state: &mut EngineState) {
     debug_assert!(!super::is_standby(state));
+    super::deleted_users::forget(state, u64::MAX);
     store_pairing(state, None);
     state.region.link = LinkState::default();
 }

@@ -10,6 +10,7 @@ use pontoon_engine::command::acl::{self, Denied, Dialect, Selector, User};
 use pontoon_engine::command::help;
 use pontoon_engine::command::table::{self, Categories};
 use pontoon_engine::command::{Args, CommandError, args, quoted};
+use pontoon_engine::region::deleted_users;
 use pontoon_keyspace::SystemTables;
 use pontoon_keyspace::mutation::Mutation;
 use pontoon_keyspace::mutation::version::ASYNC_WRITES;
@@ -226,6 +227,7 @@ fn deluser(exec: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result
         }
         let table = Table::Users as u8;
         exec.mutate_system(Mutation::SystemDel { table, name })?;
+        deleted_users::record(exec.core, name);
         deleted += 1;
 
         // Disconnect the user's clients now. If a user of the same name were created before the

@@ -250,7 +250,11 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
         let has_left = self.eof && !is_running && !has_backlog;
         // A client that sent REPLCONF rdb-only is closed only after its RDB file has been sent.
         let is_copying = self.session.replication.rdb_only && self.blocked.is_some();
-        let has_quit = self.session.closing && !is_copying;
+        // A client that has deleted its own user still gets the reply.
+        let is_deleting = self.blocked.as_ref().is_some_and(|blocked| {
+            !blocked.is_withdrawn && blocked.command.spec().full_name == "acl|deluser"
+        });
+        let has_quit = self.session.closing && !is_copying && !is_deleting;
 
         // A forwarding node that has ended its input still reads, so its request is withdrawn.
         let router = self

@@ -31,6 +31,7 @@ use super::{
 };
 use crate::clients::footprint::indexed_bytes;
 use crate::commands::commandlog;
+use crate::region::delivery;
 use crate::{Server, Session, authorize, commands, dropin, monitor, shards, wait};
 
 /// The delay before a read command is retried, if there was no memory for its reply because the
@@ -82,11 +83,14 @@ pub fn execute(
     let mut wait = outcome.wait;
     let is_repeated =
         matches!(outcome.pending.as_deref(), Some(Pending::Index)) && out.len() == call.reply_at;
-    let blocked = outcome
+    let mut blocked = outcome
         .pending
         .and_then(|pending| reply_later(server, core, session, spec, args, out, (*pending, wait)));
     if !session.execution.is_nested {
         wait = wait.max(call.publish_effects(core));
+        if std::mem::take(&mut session.execution.awaits_delivery) && !failed {
+            blocked = delivery::delay_reply(server, core, spec, (out, call.reply_at), blocked);
+        }
         let is_waiting = wait > 0 || blocked.is_some();
         if is_waiting && command_log::is_on(core) && !session.is_async(core) {
             command_log::require_sync(core, blocked.is_some());
@@ -547,7 +551,9 @@ fn call_server_handler(
                 .or_else(|| dropin::handler_of(server, spec))
                 .unwrap_or(handler)
         };
+        let needs_delivery = delivery::is_required(exec.core, spec, args);
         let result = handler(&mut exec, args, out);
+        exec.session.execution.awaits_delivery |= needs_delivery && result.is_ok();
         let standbys = exec.acks.map(Pending::Standbys);
         return HandlerOutcome {
             requires_commit: exec.requires_commit,
