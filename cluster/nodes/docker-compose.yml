@@ -45,6 +45,7 @@ x-keys: &keys
   PONTOON_TLS_CERT: /etc/pontoon/server.pem
   PONTOON_TLS_KEY: /etc/pontoon/server.key
   PONTOON_PEER_CA: /etc/pontoon/ca.pem
+  PONTOON_PROXY_KEY_FILE: /etc/pontoon/proxy.key
   PONTOON_MEMBERS: >-
     [{ id = 1, peer_addr = "node1:7379", client_addr = "node1:6379" },
     { id = 2, peer_addr = "node2:7379", client_addr = "node2:6379" },
@@ -65,6 +66,8 @@ services:
         pontoon certs --dir /etc/pontoon --cluster-id "${PONTOON_CLUSTER_ID:-compose}" \
             --node 1 --node 2 --node 3 \
             --name "$$HOST" --name gateway --name node1 --name node2 --name node3
+        test -s /etc/pontoon/proxy.key ||
+            (umask 077; od -An -N32 -v -tx1 /dev/urandom | tr -d ' \n' > /etc/pontoon/proxy.key)
         password=$$(cat /etc/pontoon/password)
         case $$password in *[!A-Za-z0-9]*)
             password=$$(printf %s "$$password" | od -An -v -tx1 | tr -d '\n' | tr ' ' %)
@@ -78,8 +81,8 @@ services:
 
   node1:
     <<: *running
-    # Node 1 bootstraps the cluster, but never after the gateway's health check has passed. As the
-    # only member, it also needs the file `first-start`, which only the first `setup` creates.
+    # Node 1 bootstraps the cluster, but never after the gateway's health check has passed. It also
+    # needs the file `first-start`, which only the first `setup` creates.
     entrypoint: [sh, -euc]
     command:
       - |
@@ -128,8 +131,11 @@ services:
       PONTOON_ADMIN_CA: /etc/pontoon/ca.pem
       PONTOON_ADMIN_CERT: /etc/pontoon/admin.pem
       PONTOON_ADMIN_KEY: /etc/pontoon/admin.key
+      # With this key, the allow-list sees each client's address instead of the gateway's.
+      PONTOON_GATEWAY_PROXY_KEY: /etc/pontoon/proxy.key
       PONTOON_GATEWAY_NODES: 1=node1:6379,node1:7379 2=node2:6379,node2:7379 3=node3:6379,node3:7379
-    # Passes once a primary is available, and records that the cluster has formed.
+    # Passes once a primary is available, and records that the cluster has formed. An allow-list
+    # must include 127.0.0.1, from which this check connects.
     healthcheck:
       test: ["CMD-SHELL", "pontoon health --password-file /etc/pontoon/password && touch /etc/pontoon/formed"]
       interval: 2s
