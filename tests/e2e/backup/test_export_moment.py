@@ -129,6 +129,7 @@ def test_an_import_restores_the_indexes_of_an_export(service, tmp_path):
         assert run("FT._LIST", db=2) == [b"other"]
         wait_for("the index", lambda: run("FT.SEARCH alias @tag:{y} NOCONTENT")[0] == len(KEYS))
     assert json.loads(exported.stdout)["indexes"] == 2
+    assert file.stat().st_mode & 0o777 == 0o600
 
 
 def test_without_a_snapshot_an_export_is_exact_or_fails(service, launch, tmp_path):

@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{BufReader, BufWriter};
+use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
@@ -35,7 +36,13 @@ pub(super) struct ExportFile {
 impl ExportFile {
     /// Creates the file, and writes its header. `version` is the service's `redis_version`.
     pub(super) fn create(path: &Path, dialect: Dialect, version: &str) -> anyhow::Result<Self> {
-        let file = File::create(path).with_context(|| path.display().to_string())?;
+        let file = File::options()
+            .write(true)
+            .create(true)
+            .truncate(true)
+            .mode(0o600)
+            .open(path)
+            .with_context(|| path.display().to_string())?;
         let now = (now_ms() / 1000).to_string();
         let aux_fields = [
             ("redis-ver", version),
