@@ -1240,9 +1240,9 @@ spec:
                       rule: self.matches(r'^([Ag$lshzxeKEtmdn]*)$')
                   orderedWrites:
                     description: >-
-                      Keep the requests of a pipeline in order, and commands such as MSET atomic, even
-                      if their keys are on different shards; turning this off is faster. The default is
-                      true.
+                      Keep the requests of a pipeline in order, and commands such as MSET atomic,
+                      even if their keys are on different shards; turning this off is faster. The default
+                      is true.
                     type: boolean
                   pubsubBufferLimit:
                     description: "Output buffer limit for subscribers: HARD SOFT SECONDS, such as \"32mb 8mb 60\"."
