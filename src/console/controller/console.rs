@@ -6,23 +6,24 @@
 use std::path::Path;
 use std::sync::{Arc, OnceLock};
 
-use anyhow::ensure;
+use anyhow::{anyhow, ensure};
 use url::Url;
 
+use pontoon_common::secret;
 use pontoon_console_backups::deletion::{self, Deletions};
 use pontoon_console_backups::{Archives, Backups, adopt_archive, database_key, schedule};
 use pontoon_console_db::Store;
 use pontoon_console_monitoring::Monitoring;
 use pontoon_console_provisioning::catalog::{self, Catalog};
 use pontoon_console_provisioning::names::MAIN;
-use pontoon_console_provisioning::provider::Provider;
+use pontoon_console_provisioning::provider::{DiscoveredService, Provider};
 use pontoon_console_provisioning::service::unobserved;
 use pontoon_console_provisioning::{Error, now_ms};
 use pontoon_console_service_admin::ServiceAdmin;
 use pontoon_console_service_state::status_cache::CachedStatus;
 use pontoon_console_service_state::webhooks::Hooks;
 use pontoon_console_service_state::{EventLog, Services};
-use pontoon_control::model::{DesiredState, Health, Overview, Service};
+use pontoon_control::model::{DesiredState, Health, Organization, Overview, Service};
 use pontoon_control::shards::service_of;
 use pontoon_supervisor::DiskKey;
 
@@ -220,17 +221,24 @@ impl Console {
     fn adopt(&self) -> anyhow::Result<()> {
         let known = self.store.services()?;
         for found in self.services.provider.found()? {
-            // A new shard of such a service gets the service's properties from its reconciler.
             let id = service_of(&found.id);
-            let is_followed =
-                known.iter().any(|known| known.id == id) && self.services.may_reshard_itself(id)?;
+            let service = known.iter().find(|known| known.id == id);
+            // Earlier releases did not store the organization with the service.
+            if let Some(service) = service
+                && let Err(error) = self.services.provider.keep_organization(service)
+            {
+                tracing::error!(service = id, "cannot save the organization: {error:#}");
+            }
+
+            // A new shard of such a service gets the service's properties from its reconciler.
+            let is_followed = service.is_some() && self.services.may_reshard_itself(id)?;
             if is_followed || self.store.service(&found.id)?.is_some() {
                 continue;
             }
 
             let adopted = match self.forks.adopt(&found) {
                 Ok(true) => continue,
-                Ok(false) => self.store.adopt(&found, MAIN, now_ms()),
+                Ok(false) => self.adopt_into_organization(&found),
                 Err(error) => Err(error),
             };
             if let Err(error) = adopted {
@@ -253,6 +261,41 @@ impl Console {
             self.events.note(Some(&found.id), "adopted", &text);
             tokio::spawn(adopt_archive(self.backups.clone(), found));
         }
+        Ok(())
+    }
+
+    /// Adds a service or shard to the organization that created it, or to Main if none did.
+    fn adopt_into_organization(&self, found: &DiscoveredService) -> anyhow::Result<()> {
+        let org = match self.store.service(service_of(&found.id))? {
+            Some(service) => Some(service.org),
+            None => self.services.provider.organization(&found.id)?,
+        };
+        let org = org.as_deref().unwrap_or(MAIN);
+        self.ensure_organization(org)?;
+        self.store.adopt(found, org, now_ms())
+    }
+
+    /// Creates the organization `id` again if the database has lost it. Nobody knows the password
+    /// of its admin, and only the token file can reset that.
+    fn ensure_organization(&self, id: &str) -> anyhow::Result<()> {
+        if self.store.organizations()?.iter().any(|org| org.id == id) {
+            return Ok(());
+        }
+
+        let org = Organization {
+            id: id.into(),
+            name: id.into(),
+        };
+        let hash = auth::hash(&secret::make())?;
+        let added = self.store.add_organization(&org, id, &hash, now_ms())?;
+        added.map_err(|why| anyhow!("cannot create the organization {id}: {}", why.0))?;
+
+        let text = format!(
+            "the organization {id} has services but was missing from the database, so it was \
+             created again without its members; to sign in as its admin, run `pontoon service \
+             reset-admin-password {id}` on the console's machine"
+        );
+        self.events.note(None, "problem", &text);
         Ok(())
     }
 

@@ -142,6 +142,13 @@ pub trait Provider: Send + Sync {
     /// Stores the display name with the service, so that it survives the loss of the database.
     fn keep_name(&self, id: &str, name: &str) -> anyhow::Result<()>;
 
+    /// Stores the ID of a deployed service's organization with the service, so that it survives the
+    /// loss of the database. [`Provider::start`] does that too.
+    fn keep_organization(&self, service: &Service) -> anyhow::Result<()>;
+
+    /// The ID of the organization that is stored with a service, if any.
+    fn organization(&self, id: &str) -> anyhow::Result<Option<String>>;
+
     /// The file that holds the copy of a service's users and settings, which
     /// [`Provider::restore_in_place`] and [`Provider::recover`] read. By default no copy is kept.
     fn rules_file(&self, _id: &str) -> Option<PathBuf> {

@@ -39,10 +39,13 @@ use super::sharding::Sharding;
 use super::{DeployedNode, Deployment, DiscoveredService, NodeTemplate, Provider, RestorePoint};
 use crate::catalog;
 use crate::limits::LOG_SHOWN_LEN;
+use crate::names::member_name;
 use crate::provider::ProviderConfig;
 
 /// The name prefix of a directory into which a fork is being restored.
 const STAGING_PREFIX: &str = ".half-";
+/// The file in a service's directory that holds the ID of its organization, for all its shards.
+const ORGANIZATION_FILE: &str = "organization";
 /// How long reading a surviving node's log may take before a forced recovery.
 const INSPECT_TIMEOUT: Duration = Duration::from_secs(6 * 3600);
 /// The timeout for supervisor operations, such as stopping a service or adding a node.
@@ -129,6 +132,10 @@ impl Local {
     /// The directory in which a fork is restored before it is renamed into place.
     fn staging_dir(&self, id: &str) -> PathBuf {
         self.dir.join(format!("{STAGING_PREFIX}{id}"))
+    }
+
+    fn organization_file(&self, id: &str) -> PathBuf {
+        self.service_dir(service_of(id)).join(ORGANIZATION_FILE)
     }
 
     fn cluster(&self, id: &str) -> Cluster {
@@ -240,8 +247,6 @@ impl Sharding for Local {
                 // The console archives the old nodes' disks itself, unless `args` overrides this.
                 "--archive-only".into(),
                 "--allow-unencrypted".into(),
-                // A shard that has lost its disks is restored alone. The console reports the risk.
-                "--allow-partial-transactions".into(),
             ];
             command.extend_from_slice(args);
             restore_points(&watched(&command, stalled).await?)
@@ -264,6 +269,7 @@ impl Provider for Local {
                 let dir = self.service_dir(&service.id);
                 std::fs::create_dir_all(&dir).with_context(|| dir.display().to_string())?;
                 managed::record(&dir)?;
+                self.keep_organization(service)?;
                 self.ports.record_range(&dir)?;
             }
 
@@ -417,6 +423,8 @@ impl Provider for Local {
             args.extend(
                 shards::root_of(&self.service_dir(id)).map(|_| format!("--shard={number}")),
             );
+            // A shard that has lost its disks is restored alone. The console reports the risk.
+            args.push("--allow-partial-transactions".into());
             Ok(self.restore_all(service, &args).await?[0])
         })
     }
@@ -538,6 +546,32 @@ impl Provider for Local {
         }
         fs::replace_unsynced(&path, name.as_bytes(), 0o600)
             .with_context(|| path.display().to_string())
+    }
+
+    fn keep_organization(&self, service: &Service) -> anyhow::Result<()> {
+        let saved = self.organization(&service.id).ok().flatten();
+        if saved.as_ref() == Some(&service.org) || self.kept_elsewhere(&service.id) {
+            return Ok(());
+        }
+
+        let path = self.organization_file(&service.id);
+        fs::replace(&path, service.org.as_bytes(), 0o600)
+            .with_context(|| path.display().to_string())
+    }
+
+    fn organization(&self, id: &str) -> anyhow::Result<Option<String>> {
+        let path = self.organization_file(id);
+        if !fs::exists(&path)? {
+            return Ok(None);
+        }
+
+        let text = std::fs::read_to_string(&path).with_context(|| path.display().to_string())?;
+        // The ID also names the admin of an organization that has to be created again.
+        let org = member_name(&text).ok().with_context(|| {
+            let path = path.display();
+            format!("{path} is corrupt; write the ID of the service's organization into it")
+        })?;
+        Ok(Some(org))
     }
 
     fn rules_file(&self, id: &str) -> Option<PathBuf> {
