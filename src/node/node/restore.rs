@@ -10,7 +10,9 @@ mod rules;
 mod standby;
 
 use std::cell::RefCell;
+use std::fs::Permissions;
 use std::io::{self, Read};
+use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
@@ -135,6 +137,10 @@ pub async fn restore_shard(
         pontoon_backup::check_restore_time(ms).map_err(Error::Reach)?;
     }
 
+    // A Redis server's full copy would overwrite an earlier point, or the end of another timeline.
+    let is_other_timeline = node.rules.current.is_some() && node.rules.read_at.is_none();
+    let stops_replication = request.target != Target::Newest || is_other_timeline;
+
     let mut node = node.clone();
     let archived = rules::newest(repository, request, data_dir, &node).await?;
     // Without this, rules from the archive would be reported as the service's current ones.
@@ -152,6 +158,7 @@ pub async fn restore_shard(
             chain: &chain,
             target: request.target,
             shift_expiry: request.shift_expiry,
+            stops_replication,
             is_loaded: Arc::default(),
         };
         match try_restore(repository, &search, &attempt, data_dir, node.clone()).await {
@@ -172,6 +179,7 @@ struct Attempt<'a> {
     chain: &'a Chain,
     target: Target,
     shift_expiry: bool,
+    stops_replication: bool,
     /// Set once the full backup has loaded. A later failure is not that backup's fault.
     is_loaded: Arc<AtomicBool>,
 }
@@ -203,6 +211,7 @@ async fn try_restore(
         None
     });
     let dir = data_dir.to_path_buf();
+    let stops_replication = attempt.stops_replication;
     let (supplier, consumer) = standby::channel(attempt.target);
     let bootstrap = tokio::task::spawn_blocking(move || {
         let consumer = RefCell::new(consumer);
@@ -225,7 +234,7 @@ async fn try_restore(
             on_load.chain(entries.into_iter().flatten()),
             (node.id, node.member),
             &node.cluster,
-            (&node.rules, node.pair.as_ref()),
+            (&node.rules, stops_replication, node.pair.as_ref()),
             (&continuation, &check),
         );
         result.map(|(_, installed)| (installed, slots.take()))
@@ -272,7 +281,7 @@ async fn unpack(
     data_dir: &Path,
 ) -> Result<(TempDir, PathBuf), Error> {
     let failed = |error| Error::Io(data_dir.display().to_string(), error);
-    std::fs::create_dir_all(data_dir).map_err(failed)?;
+    make_private(data_dir).map_err(failed)?;
     let scratch = tempfile::tempdir_in(data_dir).map_err(failed)?;
     let unpacked = scratch.path().join("base");
 
@@ -281,6 +290,20 @@ async fn unpack(
     let manifests = &search.inventory().manifests;
     read_part(repository, &chain.base.part, manifests, unpack).await?;
     Ok((scratch, unpacked))
+}
+
+/// Creates a data directory, and limits it to its owner if every user has access. The files in it
+/// are created with the umask, which usually lets everybody read them.
+///
+/// # Errors
+/// Fails if the directory cannot be created or changed.
+pub fn make_private(dir: &Path) -> io::Result<()> {
+    pontoon_common::data_dir::make_folder(dir)?;
+    let mode = std::fs::metadata(dir)?.permissions().mode();
+    if mode & 0o007 == 0 {
+        return Ok(());
+    }
+    std::fs::set_permissions(dir, Permissions::from_mode(mode & 0o7700))
 }
 
 /// Returns a callback that sends log entries to the bootstrap thread.

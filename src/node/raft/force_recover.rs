@@ -375,7 +375,7 @@ pub fn shift_after(last: wal::Id, by_ms: u64, (slice, slices): (u64, u64)) -> wa
 /// Builds a node's data directory from a backup: `checkpoint`, whose last entry is `at`,
 /// and the `entries` that follow it. `rules` may replace the backup's users and settings. The node
 /// becomes the only voter of the new cluster `cluster`, in a new term. `pair` is set if that replaces
-/// a service that is paired with another region. Blocks.
+/// a service that is paired with another region. `stops_replication` turns `REPLICAOF` off. Blocks.
 ///
 /// # Errors
 /// Fails if `data_dir` already holds a node, the checkpoint is corrupt, the entries are not
@@ -386,7 +386,7 @@ pub fn bootstrap_checked(
     entries: impl Iterator<Item = anyhow::Result<wal::Entry>>,
     (id, member): (NodeId, Member),
     cluster: &str,
-    (rules, pair): (&Replacement, Option<&Rejoin>),
+    (rules, stops_replication, pair): (&Replacement, bool, Option<&Rejoin>),
     (continuation, check): (Continuation<'_>, DataCheck<'_>),
 ) -> anyhow::Result<(wal::Id, Installed)> {
     /// The database count in the checkpoint's JSON metadata (`Position::extra`).
@@ -430,7 +430,12 @@ pub fn bootstrap_checked(
     });
 
     let opened = (store, Some(position));
-    let purpose = Purpose::Restore(continuation, check, pair);
+    let purpose = Purpose::Restore {
+        continuation,
+        check,
+        pair,
+        stops_replication,
+    };
     let (last, installed) = replay(data_dir, opened, databases, entries, rules, purpose)?;
 
     let log = Log::open(data_dir.join("log"), wal::Options::default())?;

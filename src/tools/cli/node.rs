@@ -1,8 +1,6 @@
 //! `pontoon node`: loads the configuration and runs one node until it is stopped.
 
-use std::fs::Permissions;
-use std::os::unix::fs::PermissionsExt;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::OnceLock;
 
 use anyhow::{Context, anyhow, ensure};
@@ -188,7 +186,7 @@ pub(super) fn run(args: Args) -> anyhow::Result<ExitStatus> {
     }
 
     // The owner of a mount point may be another user, and a node must still start on it.
-    if let Err(error) = make_private(&config.data_dir) {
+    if let Err(error) = node::restore::make_private(&config.data_dir) {
         let dir = config.data_dir.display();
         tracing::warn!(%error, "cannot close {dir} to other users; run chmod o= on it");
     }
@@ -208,17 +206,6 @@ pub(super) fn run(args: Args) -> anyhow::Result<ExitStatus> {
         Err(error) => tracing::error!(id, "node failed: {error:#}"),
     }
     result.map(|()| ExitStatus::Yes)
-}
-
-/// Creates the data directory, and limits it to its owner if every user has access. The files in it
-/// are created with the umask, which usually lets everybody read them.
-fn make_private(dir: &Path) -> std::io::Result<()> {
-    data_dir::make_folder(dir)?;
-    let mode = std::fs::metadata(dir)?.permissions().mode();
-    if mode & 0o007 == 0 {
-        return Ok(());
-    }
-    std::fs::set_permissions(dir, Permissions::from_mode(mode & 0o7700))
 }
 
 fn init(config: &config::Node) -> anyhow::Result<()> {

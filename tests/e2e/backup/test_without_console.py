@@ -192,6 +192,7 @@ def test_nodes_started_by_hand_are_backed_up_and_restored(launch, backup, tmp_pa
     assert "choose a new one" in restore(old, check=False).stderr
     new = ManualCluster(tmp_path, "c-2")
     restore(new)
+    assert (new.dir / "node-1").stat().st_mode & 0o077 == 0
     assert "is not empty" in restore(new, check=False).stderr
 
     for node in 1, 2:

@@ -17,9 +17,6 @@ use pontoon_wal::{Entry, Id};
 
 use super::{NewNode, Request, unpack};
 
-/// The setting that is left out, because a Redis server would overwrite the restored data at once.
-const REPLICAOF: &[u8] = b"replicaof";
-
 /// Returns the rules at the last point that can be restored, with its log position. Returns `None`
 /// if `node` does not need them.
 pub(super) async fn newest(
@@ -67,10 +64,7 @@ async fn at_end(
         };
 
         match read(repository, &search, &chain, data_dir).await {
-            Ok(Ok((position, mut rules))) => {
-                rules.settings.remove(REPLICAOF);
-                return Ok(Some((position, rules)));
-            }
+            Ok(Ok(found)) => return Ok(Some(found)),
             Ok(Err(error)) => {
                 return Err(Error::Content(format!(
                     "cannot read the newest users and settings in the archive: {error:#}"

@@ -31,13 +31,22 @@ use super::{Continuation, DataCheck};
 use crate::state_machine::{OpenOptions, StateMachine};
 use crate::types::{Entry, LogId};
 
+const REPLICAOF: &[u8] = b"replicaof";
+const REPLICATION_STOPPED: &str =
+    "REPLICAOF was turned off, because the source would overwrite the restored data";
+
 /// Why entries are replayed.
 pub(super) enum Purpose<'a> {
     /// The service continues, and keeps its role in a pair of regions.
     Recovery,
     /// The data starts a new cluster, if it passes the check. That is a service of its own, unless
     /// it replaces one that is paired with another region.
-    Restore(Continuation<'a>, DataCheck<'a>, Option<&'a Rejoin>),
+    Restore {
+        continuation: Continuation<'a>,
+        check: DataCheck<'a>,
+        pair: Option<&'a Rejoin>,
+        stops_replication: bool,
+    },
 }
 
 /// Applies `entries` to the store of `data_dir`, which is at `position`, installs the users and
@@ -69,7 +78,7 @@ pub(super) fn replay(
 
     let mut continuation = match purpose {
         Purpose::Recovery => None,
-        Purpose::Restore(continuation, ..) => Some(continuation),
+        Purpose::Restore { continuation, .. } => Some(continuation),
     };
     let mut added = 0;
     for entry in entries {
@@ -101,7 +110,22 @@ pub(super) fn replay(
         ..last
     };
     let mut installed = rules.install(&mut core.ks, &mut effects, original)?;
-    if let Purpose::Restore(_, check, pair) = purpose {
+    if let Purpose::Restore {
+        check,
+        pair,
+        stops_replication,
+        ..
+    } = purpose
+    {
+        if stops_replication && installed.rules.settings.remove(REPLICAOF).is_some() {
+            let without = Replacement {
+                current: Some(installed.rules.clone()),
+                ..Replacement::default()
+            };
+            let stopped = without.install(&mut core.ks, &mut effects, original)?;
+            installed.notes.push(REPLICATION_STOPPED.into());
+            installed.notes.extend(stopped.notes);
+        }
         installed.notes.extend(match pair {
             Some(known) => restored::rejoin(&mut core.ks, &mut effects, known)?,
             None => region::unpair(&mut core.ks, &mut effects),
