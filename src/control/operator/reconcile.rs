@@ -294,7 +294,7 @@ impl Pass<'_> {
         if !self.state.unarchived_nodes.is_empty() {
             return self.archive_last_writes().await;
         }
-        if self.restart_creation().await? {
+        if self.restart_creation().await? || self.advance_first_load().await? {
             self.observed = Observed::default();
             return Ok(());
         }

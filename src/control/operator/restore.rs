@@ -27,7 +27,7 @@ use crate::backups::{self, RestoreError};
 use crate::context::names;
 use crate::limits::KEPT_VOLUMES_MAX;
 use crate::reconcile::Pass;
-use crate::shards::{SlotCheck, is_derived};
+use crate::shards::{FirstLoad, SlotCheck, is_derived};
 use crate::state::{KeptVolume, NodeRecord, Previous, State};
 
 /// How long to wait after the loss of a majority before assuming that the surviving nodes' logs can
@@ -63,6 +63,7 @@ impl Pass<'_> {
         let text = describe(&restore);
         self.report_restore(None);
         self.state.slot_check = (!is_derived(self.cache)).then_some(SlotCheck::Due);
+        self.state.first_load = self.cache.shard().map(|_| FirstLoad::default());
         self.state
             .start_from(Origin::Restore(restore), &self.volume());
         self.commit(reason::RESTORING, text).await?;
@@ -158,6 +159,7 @@ impl Pass<'_> {
         is_requested: bool,
     ) -> anyhow::Result<()> {
         self.report_restore(None);
+        self.state.first_load = None;
         if is_requested && survivor.is_none() {
             self.state.unarchived_nodes = self.nodes_to_archive();
         }

@@ -18,6 +18,7 @@ mod archive;
 mod copy;
 mod coverage;
 mod directory;
+mod first_load;
 mod follow;
 mod legacy_restore;
 mod report;
@@ -39,6 +40,7 @@ use pontoon_kube::names::{DECRYPT, INITIAL_ALLOW_LIST, Names, SPREAD_CLIENTS, la
 pub(crate) use self::archive::ArchiveRequest;
 pub(crate) use self::copy::JointCopy;
 pub(crate) use self::coverage::SlotCheck;
+pub(crate) use self::first_load::FirstLoad;
 pub(crate) use self::legacy_restore::ShardRestore;
 pub(crate) use self::reshard::{Layout, Memory, Primary, as_it_exists};
 pub(crate) use self::restore::{JointRestore, RestorePart};

@@ -83,6 +83,9 @@ pub(crate) struct State {
     /// This shard's part in it. Meanwhile, only its verdict ends `previous`, and no backup starts.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub restore_part: Option<RestorePart>,
+    /// Set while this shard of a new cache waits until all shards have loaded their backups.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub first_load: Option<crate::shards::FirstLoad>,
     /// At shard 0, the unfinished restores of other shards that release 0.4.0 has requested.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub shard_restores: Vec<ShardRestore>,
@@ -178,7 +181,7 @@ impl State {
 
     /// Whether the cluster must not serve, because the restore of all shards may be rolled back.
     pub(crate) fn is_held(&self) -> bool {
-        self.restore_part.as_ref().is_some_and(RestorePart::is_held)
+        self.first_load.is_some() || self.restore_part.as_ref().is_some_and(RestorePart::is_held)
     }
 
     /// At shard 0, the copy of another region that is in progress.

@@ -18,6 +18,7 @@ from kube.caches import CLIENT_PORT, cache_resource
 from shards import shard_of
 from suspension import suspend
 
+from .test_copies import archive_of
 from .test_restores import timestamp
 
 # A key of each of two shards.
@@ -283,6 +284,30 @@ def test_a_fork_needs_all_shards_and_a_deleted_shard_is_not_created_empty(namesp
     assert fork.wait_ready()["restore"]["index"]
     assert values(fork) == ["before"] * 2
     assert_messages_cross(fork)
+
+
+@pytest.mark.long
+def test_a_new_cache_has_no_part_of_a_transaction(namespace):
+    namespace.put_secret("key", {"master.key": os.urandom(32).hex()})
+    backup = {**namespace.backup_store(), "masterKeySecret": "key"}
+    source = namespace.new_cache("source", "startup", shards=2, backup=backup)
+    source.wait_ready()
+    source.wait_backed_up()
+    write(source, "archived")
+    # A restore that goes back omits the last millisecond of the shortest archive.
+    source.command("SET", f"{{{KEYS[0]}}}later", 1)
+    source.back_up()
+    restore = {"archive": archive_of(source)}
+
+    # The deletion archives the transaction only at shard 1, which has decided it.
+    source.command("MSET", KEYS[0], "torn", KEYS[1], "torn")
+    namespace.delete("caches", "source-shard-1")
+    wait_for("a problem", lambda: "source-shard-1 was deleted" in source.status()["message"])
+
+    fork = namespace.new_cache("fork", "startup", shards=2, restore=restore)
+    fork.wait_ready()
+    assert values(fork) == ["archived"] * 2
+    assert "shard 0 ends before its part of a transaction" in str(fork.events("Problem"))
 
 
 @pytest.mark.long

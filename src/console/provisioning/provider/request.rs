@@ -84,7 +84,6 @@ impl ForkOptions {
             "--new-password".into(),
             // The console has checked the restore point, and decides on the encryption itself.
             "--archive-only".into(),
-            "--allow-partial-transactions".into(),
             "--allow-unencrypted".into(),
             format!("--memory={}", self.memory_mib),
         ];

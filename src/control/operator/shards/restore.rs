@@ -12,7 +12,7 @@ use kube::runtime::reflector::ObjectRef;
 use serde::{Deserialize, Serialize};
 
 use pontoon_backup::now_ms;
-use pontoon_backup::shards::coverage::{Layout, RestoredShard};
+use pontoon_backup::shards::coverage::{Layout, RestoredShard, Tear};
 use pontoon_common::time::millis;
 use pontoon_kube::Cache;
 use pontoon_kube::launch::{Origin, Restore, Target};
@@ -443,7 +443,10 @@ impl Platform for Participant<'_, '_> {
     }
 
     async fn accept(&mut self, Layout { count, .. }: Layout) -> anyhow::Result<()> {
-        self.record_verdict(Verdict::Accepted { count }, None);
+        match self.loaded_shards().and_then(|loaded| Tear::find(&loaded)) {
+            Some(tear) => self.record_verdict(Verdict::Rejected, Some(tear.warning())),
+            None => self.record_verdict(Verdict::Accepted { count }, None),
+        }
         Ok(())
     }
 
