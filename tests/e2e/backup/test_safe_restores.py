@@ -197,6 +197,50 @@ def test_a_fork_admits_no_user_whose_removal_is_archived(new_cluster, backup, tm
     assert fork("requested", "--earlier-rules")("former") == b"earlier"
 
 
+@pytest.mark.parametrize("since", ["before", "after"])
+def test_a_restore_of_an_earlier_point_stops_replication(new_cluster, new_peer, backup, since):
+    source = new_peer()
+    cluster = new_cluster("hobbyist", "--unrestricted")
+
+    def replicate():
+        cluster.command("REPLICAOF", "127.0.0.1", str(source.port))
+
+    def write_at_source(value):
+        source.client().set("key", value)
+        wait_for("the write", lambda: cluster.client().get("key") == value)
+
+    if since == "before":
+        replicate()
+        write_at_source(b"earlier")
+    else:
+        cluster.client().set("key", "earlier")
+    full = json.loads(backup("create", "--dir", cluster.dir, "--output=json").stdout)
+    point = ["--index", full["manifests"][0]["part"]["last"]["index"]]
+    replicate()
+    write_at_source(b"later")
+    backup("archive", "--dir", cluster.dir)
+
+    def role_after_restore(*flags):
+        cluster.stop()
+        backup("restore", "--in-place", cluster.dir, *flags)
+        cluster.start()
+        return cluster.client().info("replication")["role"]
+
+    timeline = ["--service", cluster.status()["cluster_id"]]
+    assert role_after_restore() == "slave"
+    assert role_after_restore(*timeline, *point) == "master"
+    assert cluster.client().get("key") == b"earlier"
+
+
+def test_a_fork_keeps_its_data_from_other_users(new_cluster, backup, tmp_path):
+    backup("create", "--dir", new_cluster().dir)
+    fork = tmp_path / "fork"
+    fork.mkdir()
+    fork.chmod(0o755)
+    backup("restore", *to(fork))
+    assert [data.stat().st_mode & 0o077 for data in fork.glob("**/data")] == [0]
+
+
 def test_a_fork_has_the_saved_keys_and_the_users_of_the_latest_timeline(
     new_cluster, backup, tmp_path
 ):

@@ -174,6 +174,8 @@ struct Job {
     /// Whether the data may be written to unencrypted disks.
     allows_unencrypted: bool,
     allows_partial_transactions: bool,
+    /// Whether a console has chosen the archives of the shards.
+    is_for_console: bool,
     /// Set unless the restore is in place.
     original: Option<Arc<Original>>,
     source_memory_mib: Option<u64>,
@@ -244,6 +246,7 @@ pub(super) async fn run(args: RestoreArgs) -> anyhow::Result<()> {
         new_password: args.new_password,
         allows_unencrypted: args.allow_unencrypted,
         allows_partial_transactions: args.allow_partial_transactions,
+        is_for_console: args.shard_sources.is_some(),
         original: original.clone(),
         source_memory_mib: args.source_memory,
         pair: None,
@@ -769,6 +772,7 @@ mod tests {
                 new_password: false,
                 allows_unencrypted: false,
                 allows_partial_transactions: false,
+                is_for_console: false,
                 original: None,
                 source_memory_mib: None,
                 pair: None,

@@ -381,10 +381,16 @@ impl<'a> Restore<'a> {
         let tear = self.loaded_shards().and_then(|loaded| Tear::find(&loaded));
         if let Some(tear) = tear.filter(|_| !may_grow && !self.jobs[0].allows_partial_transactions)
         {
+            // A console shows this error to users who cannot pass flags.
+            let fix = if self.jobs[0].is_for_console {
+                "take a backup first, or choose a time that all archives cover"
+            } else {
+                "run `pontoon backup archive` first, choose a time that all archives cover, or \
+                 confirm with --allow-partial-transactions"
+            };
             bail!(
                 "the archive of shard {} lacks its part of a transaction that another shard has; \
-                 run `pontoon backup archive` first, choose a time that all archives cover, or \
-                 confirm with --allow-partial-transactions",
+                 {fix}",
                 tear.shard
             );
         }
