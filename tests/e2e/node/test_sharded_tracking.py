@@ -7,7 +7,7 @@ import time
 import pytest
 
 from harness import wait_for
-from resp import CLOSED, Resp3
+from resp import CLOSED, Resp3, encode
 from shards import KEYS, Sharded
 
 pytestmark = [pytest.mark.quiet, pytest.mark.long_lease]
@@ -73,6 +73,20 @@ def test_broadcasts_come_from_every_shard_once(service, tracker):
     track(tracker, "OFF")
     change(service)
     assert invalidated(tracker) == []
+
+
+@pytest.mark.parametrize("how", ["pipeline", "transaction"])
+def test_noloop_tracks_a_key_that_is_read_after_its_change(service, tracker, how):
+    track(tracker, "ON", "NOLOOP")
+    assert tracker.call("SET", KEYS[2], "first") == "+OK"
+    requests = [["SET", key, "own"] for key in KEYS * 2] + [["GET", key] for key in KEYS]
+    if how == "transaction":
+        requests = [["MULTI"], *requests, ["EXEC"]]
+    tracker.write(b"".join(encode(*request) for request in requests))
+    assert [tracker.reply() for _ in requests][-1][-3:] in ("own", ["own"] * 3)
+
+    change(service)
+    assert invalidated(tracker) == sorted(KEYS)
 
 
 def test_broadcasts_of_every_shard_omit_forbidden_keys(service, tracker):

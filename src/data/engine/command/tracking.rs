@@ -200,6 +200,26 @@ impl Tracking {
         }
     }
 
+    /// Returns those of `keys` that `client` would stop tracking unnoticed by changing them.
+    pub(crate) fn no_loop_reads<'a>(
+        &self,
+        client: u64,
+        keys: impl Iterator<Item = &'a [u8]>,
+    ) -> Vec<&'a [u8]> {
+        if !self.clients.get(&client).is_some_and(|own| own.no_loop) {
+            return Vec::new();
+        }
+        keys.filter(|key| self.reads.has_reader(key, client))
+            .collect()
+    }
+
+    /// Tracks the [`Tracking::no_loop_reads`] again after their change.
+    pub(crate) fn restore_reads(&mut self, client: u64, keys: &[&[u8]]) {
+        for key in keys {
+            self.reads.insert(key, client, |_| {});
+        }
+    }
+
     /// Invalidates random keys until the table is within its limits.
     pub fn bound(&mut self, rng: &mut SmallRng) {
         for _ in 0..TRACKING_FORGET_PER_COMMAND_MAX {

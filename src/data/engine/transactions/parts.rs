@@ -261,6 +261,10 @@ impl Part {
 
     /// Applies the part's changes for good. They were admitted when they ran tentatively.
     fn apply(&mut self, state: &mut EngineState) {
+        // The client may have read a key after its change, and has cached the new value then.
+        let changed = self.summary.changed_keys.iter().map(|(key, _)| key);
+        let cached = state.tracking.no_loop_reads(self.client, changed);
+
         let start = state.savepoint();
         let mut ctx = state.ctx(0);
         ctx.client = self.client;
@@ -275,6 +279,7 @@ impl Part {
             }
         }
 
+        state.tracking.restore_reads(self.client, &cached);
         state.pending.events.truncate(start.events);
         for event in std::mem::take(&mut self.changes.events) {
             state.publish(event);

@@ -106,6 +106,11 @@ impl Reads {
         self.entries.push(read);
     }
 
+    pub(super) fn has_reader(&self, name: &[u8], client: u64) -> bool {
+        let at = self.position(self.hasher.hash_one(name), name);
+        at.is_some_and(|at| self.entries[at].readers().binary_search(&client).is_ok())
+    }
+
     pub(super) fn remove(&mut self, name: &[u8]) -> Option<Read> {
         let at = self.position(self.hasher.hash_one(name), name)?;
         Some(self.remove_at(at))
