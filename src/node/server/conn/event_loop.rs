@@ -10,6 +10,7 @@ use std::task::{Context, Poll};
 use tokio::io::{AsyncRead, AsyncWrite};
 
 use pontoon_common::memory::pressure;
+use pontoon_engine::command::table::Properties;
 use pontoon_engine::ext::EngineExt;
 
 use super::intake::{Admission, Backlog};
@@ -252,7 +253,11 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
         let is_copying = self.session.replication.rdb_only && self.blocked.is_some();
         // A client that has deleted its own user still gets the reply.
         let is_deleting = self.blocked.as_ref().is_some_and(|blocked| {
-            !blocked.is_withdrawn && blocked.command.spec().full_name == "acl|deluser"
+            !blocked.is_withdrawn
+                && blocked
+                    .command
+                    .spec()
+                    .has_property(Properties::CHANGES_RULES)
         });
         let has_quit = self.session.closing && !is_copying && !is_deleting;
 
