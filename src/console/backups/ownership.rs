@@ -78,6 +78,11 @@ impl Backups {
             return Ok(Some("Kubernetes regions"));
         }
 
+        // A provider may replace a refresh token at each use, which invalidates the original's.
+        if self.store.has_refresh_tokens()? {
+            return Ok(Some("sessions at the identity provider"));
+        }
+
         let found = services.provider.found()?;
         let mut has_containers = found.iter().any(|service| service.containers);
         for service in self.store.services()? {

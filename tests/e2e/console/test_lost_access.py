@@ -3,11 +3,13 @@
 import contextlib
 import hashlib
 import re
+import shutil
 from types import SimpleNamespace
 from urllib.parse import urlencode
 
 import pytest
 from test_accounts import add_admin, call, cli, secret_from
+from test_master_key import refusal
 from test_pages import Session
 from test_sso import csrf_token
 from test_stored_secrets import FIXTURE, files_with, query, restart
@@ -133,6 +135,9 @@ def test_a_change_at_the_provider_needs_no_sign_in(site):
 
     [(stored,)] = query(console.dir, "SELECT refresh_token FROM accounts WHERE name = 'stays'")
     assert stored.startswith("encrypted-1:") and not files_with(console.dir, b"eyJ")
+
+    copy = shutil.copytree(console.dir, console.dir.with_name("copy"))
+    assert "the same sessions at the identity provider" in refusal(copy)
 
     # A refusal may only mean that the user has signed out at the provider.
     site.provider.behave(groups, refreshes=True)

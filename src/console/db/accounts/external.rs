@@ -117,6 +117,12 @@ impl Store {
         Ok(tx.commit()?)
     }
 
+    /// Whether any account has a refresh token.
+    pub fn has_refresh_tokens(&self) -> anyhow::Result<bool> {
+        let sql = "SELECT count(refresh_token) > 0 FROM accounts";
+        Ok(self.reader.lock().query_row(sql, [], |row| row.get(0))?)
+    }
+
     /// The accounts of `issuer` that have a refresh token, and a valid session or API token. With
     /// `only`, just the account of that name.
     pub fn refreshable_accounts(
