@@ -6,16 +6,14 @@
 use std::path::Path;
 use std::sync::{Arc, OnceLock};
 
-use anyhow::{anyhow, ensure};
+use anyhow::ensure;
 use url::Url;
 
-use pontoon_common::secret;
 use pontoon_console_backups::deletion::{self, Deletions};
 use pontoon_console_backups::{Archives, Backups, adopt_archive, database_key, schedule};
 use pontoon_console_db::Store;
 use pontoon_console_monitoring::Monitoring;
 use pontoon_console_provisioning::catalog::{self, Catalog};
-use pontoon_console_provisioning::names::MAIN;
 use pontoon_console_provisioning::provider::{DiscoveredService, Provider};
 use pontoon_console_provisioning::service::unobserved;
 use pontoon_console_provisioning::{Error, now_ms};
@@ -23,10 +21,11 @@ use pontoon_console_service_admin::ServiceAdmin;
 use pontoon_console_service_state::status_cache::CachedStatus;
 use pontoon_console_service_state::webhooks::Hooks;
 use pontoon_console_service_state::{EventLog, Services};
-use pontoon_control::model::{DesiredState, Health, Organization, Overview, Service};
+use pontoon_control::model::{DesiredState, Health, Overview, Service};
 use pontoon_control::shards::service_of;
 use pontoon_supervisor::DiskKey;
 
+use crate::adoption;
 use crate::auth::{self, Authenticator};
 use crate::control_loop::LoopContext;
 use crate::forks::Forks;
@@ -270,33 +269,8 @@ impl Console {
             Some(service) => Some(service.org),
             None => self.services.provider.organization(&found.id)?,
         };
-        let org = org.as_deref().unwrap_or(MAIN);
-        self.ensure_organization(org)?;
+        let org = adoption::organization(&self.store, &self.events, org.as_deref())?;
         self.store.adopt(found, org, now_ms())
-    }
-
-    /// Creates the organization `id` again if the database has lost it. Nobody knows the password
-    /// of its admin, and only the token file can reset that.
-    fn ensure_organization(&self, id: &str) -> anyhow::Result<()> {
-        if self.store.organizations()?.iter().any(|org| org.id == id) {
-            return Ok(());
-        }
-
-        let org = Organization {
-            id: id.into(),
-            name: id.into(),
-        };
-        let hash = auth::hash(&secret::make())?;
-        let added = self.store.add_organization(&org, id, &hash, now_ms())?;
-        added.map_err(|why| anyhow!("cannot create the organization {id}: {}", why.0))?;
-
-        let text = format!(
-            "the organization {id} has services but was missing from the database, so it was \
-             created again without its members; to sign in as its admin, run `pontoon service \
-             reset-admin-password {id}` on the console's machine"
-        );
-        self.events.note(None, "problem", &text);
-        Ok(())
     }
 
     /// The available plans, regions and releases.
@@ -418,6 +392,7 @@ impl Console {
 
 #[cfg(test)]
 mod tests {
+    use pontoon_console_provisioning::names::MAIN;
     use pontoon_console_provisioning::service::new_service;
     use pontoon_control::model::Create;
 

@@ -15,6 +15,7 @@
 //! running and fail over without it.
 
 pub mod acme;
+pub mod adoption;
 mod advice;
 pub mod auth;
 mod console;

@@ -6,12 +6,12 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 
+use pontoon_console_controller::adoption;
 use pontoon_console_controller::control_loop::LoopContext;
 use pontoon_console_controller::kubernetes::Kubernetes;
 use pontoon_console_provisioning::Error;
 use pontoon_console_provisioning::backup::Forked;
 use pontoon_console_provisioning::catalog::kubernetes::Regions;
-use pontoon_console_provisioning::names::MAIN;
 use pontoon_console_provisioning::restore_target::RestoreChoice;
 use pontoon_control::model::Service;
 
@@ -132,14 +132,12 @@ impl Clusters {
         };
 
         let mut service = manifest::service_of(&cache)?;
-        let organizations = store.organizations()?;
-        if organizations.iter().all(|org| org.id != service.org) {
-            service.org = MAIN.into();
-        }
+        let events = &self.context.events;
+        service.org = adoption::organization(store, events, Some(&service.org))?.into();
 
         store.add_kubernetes_shards(&service, true, cache.shard_count())?;
         let text = format!("adopted the existing service {id}");
-        self.context.events.note(Some(id), "adopted", &text);
+        events.note(Some(id), "adopted", &text);
         self.start_monitors(id)
     }
 }

@@ -451,6 +451,17 @@ def test_the_console_survives_an_unreachable_cluster_and_a_lost_database(region,
     assert service.cache.resource()["metadata"]["generation"] == generation
     assert [name_of(cache) for cache in namespace.list("caches")] == [service.id]
 
+    def lose_organization():
+        lose_database()
+        owner = "console.pontoon.dev/organization=o-lost"
+        namespace.kubectl("annotate", "cache", service.id, "--overwrite", owner)
+
+    region.restart(lose_organization)
+    problems = "/events?kind=problem"
+    console = region.console
+    wait_for("the adoption", lambda: "password o-lost" in str(console.api("GET", problems)))
+    assert console.api("GET", f"/services/{service.id}")[0] == 404
+
 
 @pytest.mark.long
 def test_the_charts_console_creates_services_in_its_own_cluster(namespace):
