@@ -204,6 +204,16 @@ impl Report {
         }
     }
 
+    /// Reports `list`, the nodes' configuration key `allow_list`, unless `CONFIG SET` has
+    /// overridden it.
+    #[must_use]
+    pub fn with_configured_allow_list(mut self, list: &str) -> Report {
+        if self.settings.iter().all(|name| name != "allow-list") {
+            self.allow_list = list.into();
+        }
+        self
+    }
+
     /// Formats the report as one line for display. `origin` names the source of the restored data.
     pub fn text(&self, origin: &str) -> String {
         let summary = if self.current {

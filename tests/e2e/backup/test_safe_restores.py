@@ -85,6 +85,51 @@ def test_a_restore_that_cannot_get_the_last_writes_changes_nothing(
     assert sorted(cluster.client().keys()) == [b"later", b"only on disk"]
 
 
+@pytest.mark.parametrize("obstacle", ["key", "corruption"])
+def test_a_restore_that_cannot_read_the_current_users_changes_nothing(
+    new_cluster, backup, tmp_path, obstacle
+):
+    key = tmp_path / "disk.key"
+    pontoon("disk-key", "generate", key)
+    cluster = new_cluster("hobbyist", "--disk-key", key, "--set=allow_list=127.0.0.1")
+    cluster.command("ACL", "SETUSER", "former", "on", ">secret", "~*", "+@all")
+    cluster.client().set("key", "earlier")
+    backup("create", "--dir", cluster.dir)
+    time = mark_time(Records(cluster))
+    cluster.client().set("key", "later")
+    backup("archive", "--dir", cluster.dir)
+    cluster.command("ACL", "DELUSER", "former")
+    restore = ["restore", "--in-place", cluster.dir, "--service", cluster.status()["cluster_id"]]
+    cluster.stop()
+
+    data = cluster.dir / "node-1/data"
+    spoiled = key if obstacle == "key" else data / "data-key"
+    spoiled.rename(tmp_path / "intact")
+    if obstacle == "key":
+        pontoon("disk-key", "generate", key)
+    else:
+        (data / "damaged").write_text("the data key is missing")
+
+    spec = (cluster.dir / "cluster.json").read_text()
+    for point in ["--time", time], ["--full-backup"]:
+        refused = backup(*restore, *point, check=False)
+        assert refused.returncode == 1 and "nothing was changed" in refused.stderr, refused.stderr
+        assert "--archive-only" in refused.stderr and "--rules FILE" in refused.stderr
+        assert (cluster.dir / "cluster.json").read_text() == spec
+
+    if obstacle == "key":
+        (tmp_path / "intact").replace(key)
+        backup(*restore, "--time", time)
+    else:
+        printed = backup(*restore, "--time", time, "--archive-only").stdout
+        assert "former; allow-list: 127.0.0.1;" in printed
+    cluster.start()
+    assert cluster.client().get("key") == b"earlier"
+    if obstacle == "key":
+        with pytest.raises(redis.AuthenticationError):
+            cluster.client(username="former", password="secret").ping()
+
+
 def test_the_writes_of_a_shard_that_was_never_archived_outlast_a_restore(launch, backup):
     service = launch(Sharded, "hobbyist", 1)
     old_id = service.status()["cluster_id"]

@@ -79,7 +79,7 @@ pub(super) async fn run(
         }
     };
     let source = config::Source::read(path.as_deref(), &variables, &[])?;
-    let mut node = source.load()?;
+    let (mut node, extras) = config::load_with_extras(&source)?;
     if let Some((cluster_dir, id)) = &locked {
         // In a copy of a cluster directory, the configuration file still points to the original's
         // data directory.
@@ -158,7 +158,7 @@ pub(super) async fn run(
         );
     }
 
-    let report = Report::of(&installed);
+    let report = Report::of(&installed).with_configured_allow_list(&extras.allow_list);
     let is_supervised = dir.is_some();
     print(
         output,

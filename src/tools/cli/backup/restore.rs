@@ -174,6 +174,8 @@ struct Job {
     /// Whether the data may be written to unencrypted disks.
     allows_unencrypted: bool,
     allows_partial_transactions: bool,
+    /// Whether the restore may do without the replaced nodes' disks.
+    is_archive_only: bool,
     /// Whether a console has chosen the archives of the shards.
     is_for_console: bool,
     /// Set unless the restore is in place.
@@ -246,6 +248,7 @@ pub(super) async fn run(args: RestoreArgs) -> anyhow::Result<()> {
         new_password: args.new_password,
         allows_unencrypted: args.allow_unencrypted,
         allows_partial_transactions: args.allow_partial_transactions,
+        is_archive_only: args.archive_only,
         is_for_console: args.shard_sources.is_some(),
         original: original.clone(),
         source_memory_mib: args.source_memory,
@@ -584,7 +587,7 @@ impl Job {
     /// Creates the data directory of a node that is started by hand.
     async fn create_node(&self, file: Option<&Path>) -> anyhow::Result<Outcome> {
         let source = config::Source::read(file, &config::Node::variables(), &[])?;
-        let config = source.load()?;
+        let (config, extras) = config::load_with_extras(&source)?;
         let disk_key = crate::disk_key::source_of(&source)?;
         let id = config.node_id;
         let dir = &config.data_dir;
@@ -649,7 +652,7 @@ impl Job {
         fs::put(&staging, dir).with_context(unusable)?;
         Ok(Outcome {
             restored,
-            rules: Report::of(&installed),
+            rules: Report::of(&installed).with_configured_allow_list(&extras.allow_list),
             inventory,
             dir: dir.clone(),
             next_step: format!("start node {id}, then add the others with `pontoon admin add`"),
@@ -772,6 +775,7 @@ mod tests {
                 new_password: false,
                 allows_unencrypted: false,
                 allows_partial_transactions: false,
+                is_archive_only: false,
                 is_for_console: false,
                 original: None,
                 source_memory_mib: None,

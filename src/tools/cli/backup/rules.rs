@@ -2,7 +2,7 @@
 //! place or a forced recovery.
 //!
 //! The rules are read from each node's disk and from the copy saved in the cluster directory, and
-//! those with the highest log position are used. An unreadable source is reported and skipped.
+//! those with the highest log position are used.
 
 use std::path::Path;
 
@@ -13,6 +13,29 @@ use pontoon_login::console_cas::CLIENT_CRL;
 use pontoon_login::revocation_lists;
 use pontoon_raft::force_recover;
 use pontoon_supervisor::{self as supervisor, ClusterDir};
+
+/// The users, allow-list and settings on the disks of a stopped cluster.
+#[derive(Default)]
+pub(super) struct OnDisks {
+    pub found: Vec<SavedRules>,
+    pub unreadable: Vec<UnreadableDisk>,
+}
+
+pub(super) struct UnreadableDisk {
+    pub error: anyhow::Error,
+    /// Whether the disk is marked as corrupt, so that its node has stopped for good.
+    pub is_corrupt: bool,
+}
+
+impl OnDisks {
+    /// Warns of the unreadable disks, and returns the rules on the others.
+    pub(super) fn skip_unreadable(self) -> Vec<SavedRules> {
+        for disk in self.unreadable {
+            eprintln!("warning: {:#}", disk.error);
+        }
+        self.found
+    }
+}
 
 /// Reads the users, allow-list and settings from the file given with `--rules`.
 pub(super) fn given(path: &Path) -> anyhow::Result<SavedRules> {
@@ -28,7 +51,7 @@ pub(super) async fn check_revocations(
     // Reading a container's disk means copying its volume, which `--rules` exists to avoid.
     let mut nodes = cluster_dir.spec.nodes.iter();
     if nodes.any(|node| cluster_dir.node_dir(node.id).join("data").exists()) {
-        found.extend(on_disks(cluster_dir).await);
+        found.extend(on_disks(cluster_dir).await.skip_unreadable());
     }
 
     let lists = |saved: &SavedRules| {
@@ -61,22 +84,27 @@ pub(crate) fn save(dir: &Path, rules: &SavedRules) {
     }
 }
 
-/// Returns the users, allow-list and settings on each readable disk of a stopped cluster.
-pub(super) async fn on_disks(cluster_dir: &ClusterDir) -> Vec<SavedRules> {
-    let mut found = Vec::new();
+/// Reads the users, allow-list and settings on each disk that a stopped cluster still has.
+pub(super) async fn on_disks(cluster_dir: &ClusterDir) -> OnDisks {
+    let mut disks = OnDisks::default();
     for node in &cluster_dir.spec.nodes {
         if cluster_dir.spec.is_witness(node) || cluster_dir.is_gone(node) {
             continue;
         }
         match read_from_disk(cluster_dir, node.id).await {
-            Ok(rules) => found.push(rules),
-            Err(error) => eprintln!(
-                "warning: cannot read the rules on the disk of node {}: {error:#}",
-                node.id
-            ),
+            Ok(rules) => disks.found.push(rules),
+            // A node that has never joined its cluster has no rules.
+            Err(_) if !node.began => {}
+            Err(error) => disks.unreadable.push(UnreadableDisk {
+                error: error.context(format!(
+                    "cannot read the rules on the disk of node {}",
+                    node.id
+                )),
+                is_corrupt: cluster_dir.corrupt_marker(node).exists(),
+            }),
         }
     }
-    found
+    disks
 }
 
 async fn read_from_disk(cluster_dir: &ClusterDir, id: u64) -> anyhow::Result<SavedRules> {

@@ -1,21 +1,28 @@
 //! Describes the result of a restore of a whole service, as text and as JSON.
 
+use std::path::Path;
+
 use pontoon_backup::rules::{Installed, Report};
 use pontoon_common::time::stamp;
-use pontoon_supervisor::replaced;
+use pontoon_supervisor::{SavedSettings, replaced};
 
 use super::{Job, Outcome, RESTORE_GAP_MAX_MS};
 use crate::backup::shards::Printout;
 
-/// Describes the `installed` users and settings, and the configuration keys that were `inherited`.
-pub(super) fn of_rules(installed: &Installed, inherited: &[(String, String)]) -> Report {
+/// Describes the `installed` users and settings of the service in `root`, and the configuration
+/// keys that were `inherited`.
+pub(super) fn of_rules(
+    installed: &Installed,
+    root: &Path,
+    inherited: &[(String, String)],
+) -> Report {
     let mut report = Report::of(installed);
 
-    // The configuration key applies until CONFIG SET has overridden it.
-    if report.settings.iter().all(|name| name != "allow-list")
-        && let Some((_, list)) = inherited.iter().rfind(|(key, _)| key == "allow_list")
+    // If the file is unreadable, the service does not start, and reports why.
+    if let Ok(saved) = SavedSettings::read(root, &[], &[])
+        && let Some((_, list)) = saved.wanted().iter().rfind(|(key, _)| key == "allow_list")
     {
-        report.allow_list.clone_from(list);
+        report = report.with_configured_allow_list(list);
     }
     if !inherited.is_empty() {
         let keys = Vec::from_iter(inherited.iter().map(|(key, _)| key.as_str())).join(", ");

@@ -341,9 +341,10 @@ impl<'a> Restore<'a> {
         }
 
         let held = self.held();
-        match &self.jobs[at].rules {
+        let job = &self.jobs[at];
+        match &job.rules {
             Some(given) => rules::check_revocations(held[at], given).await?,
-            None => self.jobs[at].rules = current_rules(self.root, held[at], &held).await?,
+            None => self.jobs[at].rules = current_rules(self.root, job, held[at], &held).await?,
         }
         Ok(())
     }
@@ -450,7 +451,7 @@ impl<'a> Restore<'a> {
         let command = format!("pontoon cluster start --dir {}", self.root.display());
         self.outcomes.push(Outcome {
             restored,
-            rules: report::of_rules(&installed, self.jobs[at].inherited_settings()),
+            rules: report::of_rules(&installed, self.root, self.jobs[at].inherited_settings()),
             inventory,
             dir: shard.dir.clone(),
             next_step: format!("start the cluster with: {command}"),

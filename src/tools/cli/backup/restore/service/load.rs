@@ -5,47 +5,76 @@
 
 use std::path::Path;
 
-use anyhow::Context;
+use anyhow::{Context, bail};
 
 use pontoon_backup::rules::SavedRules;
 use pontoon_backup::target::Target;
 use pontoon_node::stopped::StoppedNode;
-use pontoon_supervisor::{self as supervisor, ClusterDir, NodeSpec, encryption, shards};
+use pontoon_supervisor::{self as supervisor, ClusterDir, NodeSpec, encryption, managed, shards};
 
 use super::{Loaded, Switch};
 use crate::backup::restore::{Job, remove_leftovers};
+use crate::backup::rules::OnDisks;
 use crate::backup::{discard, rules};
 
 /// Returns the current users and settings for `own`, one of the `held` clusters. If its disks are
 /// lost, another shard has a copy. Shard 0 would otherwise give outdated ones to the whole service.
+///
+/// # Errors
+/// Fails if an unreadable disk may have later rules, unless the `job` may do without the disks.
 pub(super) async fn current_rules(
     root: &Path,
+    job: &Job,
     own: &ClusterDir,
     held: &[&ClusterDir],
 ) -> anyhow::Result<Option<SavedRules>> {
     // A shard that the restore has added has no disks yet.
-    let mut found = if own.spec.formed {
+    let mut disks = if own.spec.formed {
         rules::on_disks(own).await
     } else {
-        Vec::new()
+        OnDisks::default()
     };
 
     // A console keeps a current copy, and its other shards may be running.
-    let saved = rules::saved(own);
-    let needs_copy = found.is_empty() && !shards::is_managed(root);
+    let mut saved = rules::saved(own);
+    let needs_copy = disks.found.is_empty() && !shards::is_managed(root);
     let dirs = shards::dirs(&root.canonicalize()?)?;
     for dir in dirs.iter().filter(|dir| needs_copy && **dir != own.dir) {
         let copies = match held.iter().find(|other| other.dir == *dir) {
             Some(other) => rules::on_disks(other).await,
             None => rules::on_disks(&supervisor::hold(dir)?).await,
         };
-        if !copies.is_empty() {
-            return Ok(copies.into_iter().max_by_key(SavedRules::position));
+        disks.unreadable.extend(copies.unreadable);
+        if !copies.found.is_empty() {
+            disks.found = copies.found;
+            saved = None;
+            break;
         }
     }
 
-    found.splice(..0, saved);
-    Ok(found.into_iter().max_by_key(SavedRules::position))
+    if !job.is_archive_only && managed::refuse(root, "").is_ok() {
+        check_unreadable(&disks, saved.as_ref())?;
+    }
+    let found = saved.into_iter().chain(disks.skip_unreadable());
+    Ok(found.max_by_key(SavedRules::position))
+}
+
+/// Fails if a disk is unreadable, unless it is corrupt and there is a current copy of the rules.
+/// Older rules would admit removed users, and a wrong disk key would encrypt the restored data.
+fn check_unreadable(disks: &OnDisks, saved: Option<&SavedRules>) -> anyhow::Result<()> {
+    // Only a cluster's bundled console refreshes the copy that the last restore has saved.
+    let has_copy = !disks.found.is_empty() || saved.is_some_and(|saved| saved.report.is_none());
+    let mut unreadable = disks.unreadable.iter();
+    if let Some(disk) = unreadable.find(|disk| !disk.is_corrupt || !has_copy) {
+        bail!(
+            "the current users and settings cannot be read, so nothing was changed: {:#}. Correct \
+             the cause, such as a wrong disk key, and repeat the restore. If the key or the disk \
+             is lost for good, add --archive-only, which can bring back users whose removal was \
+             not archived, unless you also pass the current rules with --rules FILE",
+            disk.error
+        );
+    }
+    Ok(())
 }
 
 pub(super) async fn load_first_node(
