@@ -158,7 +158,10 @@ pub(super) async fn run(
         );
     }
 
-    let report = Report::of(&installed).with_configured_allow_list(&extras.allow_list);
+    let report = match dir {
+        Some(dir) => rules::report(&installed, dir),
+        None => Report::of(&installed).with_configured_allow_list(&extras.allow_list),
+    };
     let is_supervised = dir.is_some();
     print(
         output,

@@ -8,11 +8,11 @@ use std::path::Path;
 
 use anyhow::{Context, ensure};
 
-use pontoon_backup::rules::{FILE, SavedRules};
+use pontoon_backup::rules::{FILE, Installed, Report, SavedRules};
 use pontoon_login::console_cas::CLIENT_CRL;
 use pontoon_login::revocation_lists;
 use pontoon_raft::force_recover;
-use pontoon_supervisor::{self as supervisor, ClusterDir};
+use pontoon_supervisor::{self as supervisor, ClusterDir, SavedSettings};
 
 /// The users, allow-list and settings on the disks of a stopped cluster.
 #[derive(Default)]
@@ -82,6 +82,20 @@ pub(crate) fn save(dir: &Path, rules: &SavedRules) {
     if let Err(error) = rules.write(&dir.join(FILE)) {
         eprintln!("warning: {error:#}");
     }
+}
+
+/// Describes the rules that were `installed` in the cluster in `dir`, whose `--set` may have saved
+/// an allow-list.
+pub(crate) fn report(installed: &Installed, dir: &Path) -> Report {
+    let report = Report::of(installed);
+
+    // If the file is unreadable, the cluster does not start, and reports why.
+    if let Ok(saved) = SavedSettings::read(dir, &[], &[])
+        && let Some((_, list)) = saved.wanted().iter().rfind(|(key, _)| key == "allow_list")
+    {
+        return report.with_configured_allow_list(list);
+    }
+    report
 }
 
 /// Reads the users, allow-list and settings on each disk that a stopped cluster still has.

@@ -4,9 +4,10 @@ use std::path::Path;
 
 use pontoon_backup::rules::{Installed, Report};
 use pontoon_common::time::stamp;
-use pontoon_supervisor::{SavedSettings, replaced};
+use pontoon_supervisor::replaced;
 
 use super::{Job, Outcome, RESTORE_GAP_MAX_MS};
+use crate::backup::rules;
 use crate::backup::shards::Printout;
 
 /// Describes the `installed` users and settings of the service in `root`, and the configuration
@@ -16,14 +17,7 @@ pub(super) fn of_rules(
     root: &Path,
     inherited: &[(String, String)],
 ) -> Report {
-    let mut report = Report::of(installed);
-
-    // If the file is unreadable, the service does not start, and reports why.
-    if let Ok(saved) = SavedSettings::read(root, &[], &[])
-        && let Some((_, list)) = saved.wanted().iter().rfind(|(key, _)| key == "allow_list")
-    {
-        report = report.with_configured_allow_list(list);
-    }
+    let mut report = rules::report(installed, root);
     if !inherited.is_empty() {
         let keys = Vec::from_iter(inherited.iter().map(|(key, _)| key.as_str())).join(", ");
         report
