@@ -23,6 +23,7 @@ mod record;
 mod report;
 mod restore;
 mod rules;
+mod shard_key;
 mod slot;
 mod task;
 #[cfg(test)]
@@ -52,6 +53,7 @@ pub(crate) use error::RestoreError;
 pub(crate) use record::GRACE_MS;
 pub(crate) use report::Archiving;
 pub(crate) use restore::{shards_at, source_of};
+pub(crate) use shard_key::key_for_shard;
 
 use crate::context::Context;
 use crate::observe::Cluster;

@@ -48,7 +48,7 @@ use crate::context::{Context, names};
 use crate::owned::{self, Data, Kind, OwnSecret, data_of};
 use crate::reconcile::Pass;
 use crate::state::State;
-use crate::{certificates, passwords};
+use crate::{backups, certificates, passwords};
 
 /// The annotations that the other shards get from shard 0.
 const INHERITED: [&str; 7] = [
@@ -105,6 +105,9 @@ impl Pass<'_> {
             return Ok(());
         };
 
+        if let Err(error) = self.memory.backups.ensure_key(self.ctx, cache).await {
+            self.problems.push(error.to_string());
+        }
         for (number, name) in (0..).zip(own.caches()).skip(1) {
             match self.ensure_shard(number, &name).await {
                 Err(error) if owned::is_conflict(&error) => self.is_busy = true,
@@ -147,8 +150,14 @@ impl Pass<'_> {
             metadata["annotations"][key] = json!(cache.annotations().get(key));
         }
         let mut spec = cache.spec.for_shard(service, number);
-        // Only the shards that the cache was created with come from backups.
         let existing = ctx.shards_of(cache).swap_remove(number.into());
+        if let Some(backup) = &mut spec.backup
+            && backup.master_key_secret.is_none()
+        {
+            backup.master_key_secret =
+                backups::key_for_shard(ctx, cache, name, existing.as_deref());
+        }
+        // Only the shards that the cache was created with come from backups.
         if existing.map_or(is_added, |shard| shard.spec.restore.is_none()) {
             spec.restore = None;
         }

@@ -1,5 +1,6 @@
 """A Cache with shards is created, resharded, spread, restored, forked and deleted as one."""
 
+import json
 import math
 import os
 import re
@@ -13,7 +14,7 @@ import pytest
 
 import harness
 import lifecycle
-from kube.api import ApiError, wait_for
+from kube.api import ApiError, name_of, wait_for
 from kube.caches import CLIENT_PORT, cache_resource
 from shards import shard_of
 from suspension import suspend
@@ -288,15 +289,14 @@ def test_a_fork_needs_all_shards_and_a_deleted_shard_is_not_created_empty(namesp
 
 @pytest.mark.long
 def test_a_new_cache_has_no_part_of_a_transaction(namespace):
-    namespace.put_secret("key", {"master.key": os.urandom(32).hex()})
-    backup = {**namespace.backup_store(), "masterKeySecret": "key"}
-    source = namespace.new_cache("source", "startup", shards=2, backup=backup)
+    source = namespace.new_cache("source", "startup", shards=2, backup=namespace.backup_store())
     source.wait_ready()
     source.wait_backed_up()
     write(source, "archived")
     # A restore that goes back omits the last millisecond of the shortest archive.
     source.command("SET", f"{{{KEYS[0]}}}later", 1)
     source.back_up()
+    # The generated key of shard 0 opens the archives of both shards.
     restore = {"archive": archive_of(source)}
 
     # The deletion archives the transaction only at shard 1, which has decided it.
@@ -308,6 +308,17 @@ def test_a_new_cache_has_no_part_of_a_transaction(namespace):
     fork.wait_ready()
     assert values(fork) == ["archived"] * 2
     assert "shard 0 ends before its part of a transaction" in str(fork.events("Problem"))
+
+    def records():
+        names = map(name_of, namespace.list("secrets", "pontoon.dev/backups-of"))
+        return {name: json.loads(namespace.secret(name)["record.json"]) for name in names}
+
+    # Shard 1 needs the Secret of shard 0, which must not keep the grace period from starting.
+    namespace.delete("caches", "source")
+    wait_for("both to start", lambda: sum(bool(r["goneMs"]) for r in records().values()) == 2)
+    for name, record in records().items():
+        namespace.put_secret(name, {"record.json": json.dumps({**record, "goneMs": 1})})
+    wait_for("the expiry", lambda: not namespace.list("secrets", "pontoon.dev/backups-of"))
 
 
 @pytest.mark.long

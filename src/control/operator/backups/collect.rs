@@ -139,9 +139,13 @@ fn is_needed(ctx: &Context, stored: &Stored, records: &[Stored]) -> bool {
             && claim.annotations().get(slice::CLUSTER) == Some(&stored.record.cluster)
     };
 
-    timelines.any(|timeline| timeline.source.master_key_secret == name)
+    let is_key_needed = timelines.any(|timeline| timeline.source.master_key_secret == name)
+        || ctx.stores.caches.find(names_key).is_some();
+
+    // The key delays only the deletion. The other shards, which use the key of shard 0, expire with
+    // its grace period, so that must start.
+    is_key_needed && step(&stored.record, now_ms()) == Some(Step::Delete)
         || neighbors.any(|other| needs_shard(&other.record, &stored.record, now_ms()))
-        || ctx.stores.caches.find(names_key).is_some()
         || ctx.stores.claims.find(is_orphan).is_some()
 }
 
