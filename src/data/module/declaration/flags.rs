@@ -228,6 +228,10 @@ bits! {
         NAMES_SCRIPTS "",
         /// Changes users or settings, which all shards share.
         CHANGES_RULES "",
+        /// Creates or changes the user that the argument after the subcommand names.
+        SETS_USER "",
+        /// Deletes users.
+        DELETES_USERS "",
         /// Lacks BLOCKING, as in Redis, but waits for standbys.
         AWAITS_STANDBYS "",
         /// Cluster clients need it, so the configuration cannot restrict it in redirect mode.

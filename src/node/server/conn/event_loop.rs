@@ -257,7 +257,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
                 && blocked
                     .command
                     .spec()
-                    .has_property(Properties::CHANGES_RULES)
+                    .has_property(Properties::DELETES_USERS)
         });
         let has_quit = self.session.closing && !is_copying && !is_deleting;
 

@@ -38,11 +38,9 @@ pub(crate) fn is_required(core: &EngineState, spec: &Spec, args: Args<'_>) -> bo
     }
 
     let users = core.ks.system.table(Table::Users);
-    let may_remove_access = match spec.full_name {
-        "acl|deluser" => true,
-        "acl|setuser" => args[2] == b"default" || users.get(args[2]).is_some(),
-        _ => false,
-    };
+    let exists = |user: &[u8]| user == b"default" || users.get(user).is_some();
+    let may_remove_access = spec.has_property(Properties::DELETES_USERS)
+        || spec.has_property(Properties::SETS_USER) && exists(args[2]);
     // After a forced promotion, there is no standby until the old source has taken a new copy.
     may_remove_access && Pairing::of(&core.ks.system).is_some_and(|own| !own.awaits_copy)
 }

@@ -28,7 +28,7 @@ pub(super) const COMMANDS: &[Command] = &[
         group: Server,
         since: "6.0.0",
         flags: ADMIN | NOSCRIPT | LOADING | STALE,
-        properties: CHANGES_RULES,
+        properties: CHANGES_RULES | DELETES_USERS,
         tips: [ALL_NODES, ALL_SUCCEEDED],
     },
     command! {
@@ -111,7 +111,7 @@ pub(super) const COMMANDS: &[Command] = &[
         group: Server,
         since: "6.0.0",
         flags: ADMIN | NOSCRIPT | LOADING | STALE,
-        properties: CHANGES_RULES,
+        properties: CHANGES_RULES | SETS_USER,
         tips: [ALL_NODES, ALL_SUCCEEDED],
     },
     command! {
