@@ -296,7 +296,9 @@ def test_an_unavailable_shard_is_reported_and_blocks_no_other(new_console):
     service.wait_restored()
     assert service.values() == ["backed up"] * 3
     service.call("POST", "/backups", {"base": True})
-    service.write("not archived")
+    # An MSET would be left out as a whole, because the part of shard 2 is lost.
+    for key in KEYS:
+        service.client().set(key, "not archived")
 
     lose_directory(service.shards[2], console.dir / "lost")
     assert "fork the service" in service.call("POST", "/restore", {}, 409)["message"]
