@@ -6,6 +6,7 @@
 use std::net::Ipv6Addr;
 
 use anyhow::{Context, bail, ensure};
+use percent_encoding::percent_decode_str;
 
 const FORM: &str = "expected redis://[user:password@]host[:port]";
 const DEFAULT_PORT: u16 = 6379;
@@ -148,18 +149,11 @@ fn has_query(credentials: &str) -> bool {
 
 /// The percent-decoded text, or the text itself if it is not validly encoded.
 fn percent_decode(text: &str) -> String {
-    let decode = || {
-        let mut bytes = Vec::new();
-        let mut rest = text.bytes();
-        while let Some(byte) = rest.next() {
-            match byte {
-                b'%' => bytes.extend(hex::decode([rest.next()?, rest.next()?]).ok()?),
-                _ => bytes.push(byte),
-            }
-        }
-        String::from_utf8(bytes).ok()
-    };
-    decode().unwrap_or_else(|| text.to_string())
+    let bytes: Vec<u8> = percent_decode_str(text).collect();
+    // The decoder keeps an invalid escape, whereas a valid one shortens the text by two bytes.
+    let is_valid = bytes.len() + 2 * text.matches('%').count() == text.len();
+    let decoded = String::from_utf8(bytes).ok().filter(|_| is_valid);
+    decoded.unwrap_or_else(|| text.to_string())
 }
 
 #[cfg(test)]
@@ -180,6 +174,7 @@ mod tests {
             ("redis://u:@:/ #?%@[::1]:1/0", ["u", "@:/ #?%", "::1"]),
             ("redis://u:a?b=c@h?timeout=1", ["u", "a?b=c", "h"]),
             ("redis://u:100%41%@h", ["u", "100%41%", "h"]),
+            ("redis://u:%2541@h", ["u", "%41", "h"]),
             ("redis://u:%ff@h", ["u", "%ff", "h"]),
             ("redis://[fe80::1%eth0]:1", ["", "", "fe80::1%eth0"]),
         ] {
