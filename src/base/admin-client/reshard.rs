@@ -6,26 +6,18 @@ use std::time::Duration;
 
 use serde::de::DeserializeOwned;
 
-use pontoon_net::shard_requests::{ControllerRequest, Dialect};
+use pontoon_net::shard_requests::ControllerRequest;
 use pontoon_net::shard_status::{Size, Sizes, Status, Survey};
 use pontoon_resp::Value;
 
 use crate::resp_client::AdminSession;
 
-/// Sends a request in the dialect that the node knows.
+/// Sends a request, and returns its reply.
 ///
 /// # Errors
 /// Fails if the node refuses the request, or does not reply.
 pub async fn ask(session: &mut AdminSession, request: ControllerRequest) -> io::Result<Value> {
-    let mut reply = session.ask(&request.encode(Dialect::Current)).await?;
-    if matches!(&reply, Value::Error(error) if error.starts_with("ERR unknown command")) {
-        reply = session.ask(&request.encode(Dialect::Legacy)).await?;
-    }
-
-    match reply {
-        Value::Error(error) if error.contains("nknown subcommand") => Err(io::Error::other(
-            "a node runs a release without shards; upgrade all nodes",
-        )),
+    match session.ask(&request.encode()).await? {
         Value::Error(error) => Err(io::Error::other(error)),
         reply => Ok(reply),
     }

@@ -1,9 +1,9 @@
 //! The requests that a shard's primary answers on its peer port, and their encoding as RESP arrays.
 //!
 //! Other shards send `SHARD NAME ...` in shard sessions, and controllers send `RESHARD NAME ...` in
-//! admin sessions. Release 0.4.0 sent both as `DEBUG SHARD NAME ...` in admin sessions.
+//! admin sessions.
 //!
-//! Invariant: the words after that prefix never change, so that releases understand each other.
+//! Invariant: the words of a request never change, so that releases understand each other.
 
 use std::borrow::Cow;
 
@@ -13,15 +13,6 @@ type Words<'a> = &'a [&'a [u8]];
 
 const SHARD: &[u8] = b"SHARD";
 const RESHARD: &[u8] = b"RESHARD";
-const LEGACY_PREFIX: Words<'static> = &[b"DEBUG", SHARD];
-
-/// The prefix that the receiver of a request understands.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Dialect {
-    Current,
-    /// That of release 0.4.0.
-    Legacy,
-}
 
 /// A request of one shard to another.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -135,8 +126,8 @@ pub enum Request<'a> {
 }
 
 impl<'a> ShardRequest<'a> {
-    pub fn encode(&self, dialect: Dialect) -> Vec<Cow<'a, [u8]>> {
-        let named = |name| Encoder::new(dialect, SHARD).word(name);
+    pub fn encode(&self) -> Vec<Cow<'a, [u8]>> {
+        let named = |name| Encoder::new(SHARD).word(name);
         let encoder = match *self {
             Self::Ping => named(b"PING"),
             Self::Status => named(b"STATUS"),
@@ -259,8 +250,8 @@ impl<'a> ShardRequest<'a> {
 }
 
 impl ControllerRequest {
-    pub fn encode(&self, dialect: Dialect) -> Vec<Cow<'static, [u8]>> {
-        let named = |name| Encoder::new(dialect, RESHARD).word(name);
+    pub fn encode(&self) -> Vec<Cow<'static, [u8]>> {
+        let named = |name| Encoder::new(RESHARD).word(name);
         let encoder = match *self {
             Self::Status => named(b"STATUS"),
             Self::Survey => named(b"SURVEY"),
@@ -312,31 +303,23 @@ impl ControllerRequest {
 impl<'a> Request<'a> {
     /// Decodes what a shard session has sent. The result is never a controller's request.
     pub fn from_shard(words: Words<'a>) -> Option<Self> {
-        ShardRequest::decode(strip(words, &[SHARD])?).map(Self::Shard)
+        ShardRequest::decode(strip(words, SHARD)?).map(Self::Shard)
     }
 
-    /// Decodes what an admin session has sent.
+    /// Decodes what an admin session has sent. The result is never a shard's request.
     pub fn from_admin(words: Words<'a>) -> Option<Self> {
-        let of_controller = |rest| ControllerRequest::decode(rest).map(Self::Controller);
-        match strip(words, LEGACY_PREFIX) {
-            Some(rest) => of_controller(rest).or(ShardRequest::decode(rest).map(Self::Shard)),
-            None => of_controller(strip(words, &[RESHARD])?),
-        }
+        ControllerRequest::decode(strip(words, RESHARD)?).map(Self::Controller)
     }
 }
 
-/// The number of words that precede a request's name, or `None` for an ordinary command.
-pub fn prefix_len(words: Words<'_>) -> Option<usize> {
-    let mut prefixes = [LEGACY_PREFIX, &[SHARD], &[RESHARD]].into_iter();
-    prefixes.find_map(|prefix| strip(words, prefix).map(|_| prefix.len()))
+/// Whether `words` start as a request does, and so are not an ordinary command.
+pub fn has_prefix(words: Words<'_>) -> bool {
+    strip(words, SHARD).or(strip(words, RESHARD)).is_some()
 }
 
-fn strip<'a>(words: Words<'a>, prefix: Words<'_>) -> Option<Words<'a>> {
-    let (head, rest) = words.split_at_checked(prefix.len())?;
-    let mut pairs = head.iter().zip(prefix);
-    pairs
-        .all(|(a, b)| a.eq_ignore_ascii_case(b))
-        .then_some(rest)
+fn strip<'a>(words: Words<'a>, prefix: &[u8]) -> Option<Words<'a>> {
+    let (first, rest) = words.split_first()?;
+    first.eq_ignore_ascii_case(prefix).then_some(rest)
 }
 
 fn parse<T: std::str::FromStr>(word: &[u8]) -> Option<T> {
@@ -351,11 +334,8 @@ fn parse_origin(word: &[u8]) -> Option<u16> {
 struct Encoder<'a>(Vec<Cow<'a, [u8]>>);
 
 impl<'a> Encoder<'a> {
-    fn new(dialect: Dialect, prefix: &'a [u8]) -> Self {
-        match dialect {
-            Dialect::Current => Encoder(Vec::new()).word(prefix),
-            Dialect::Legacy => Encoder(Vec::new()).words(LEGACY_PREFIX),
-        }
+    fn new(prefix: &'a [u8]) -> Self {
+        Encoder(vec![Cow::Borrowed(prefix)])
     }
 
     fn words(mut self, words: &[&'a [u8]]) -> Self {
@@ -385,10 +365,10 @@ impl<'a> Encoder<'a> {
 mod tests {
     use super::*;
 
-    fn encode(request: &Request<'_>, dialect: Dialect) -> Vec<u8> {
+    fn encode(request: &Request<'_>) -> Vec<u8> {
         match request {
-            Request::Shard(request) => request.encode(dialect).join(&b' '),
-            Request::Controller(request) => request.encode(dialect).join(&b' '),
+            Request::Shard(request) => request.encode().join(&b' '),
+            Request::Controller(request) => request.encode().join(&b' '),
         }
     }
 
@@ -397,29 +377,21 @@ mod tests {
     }
 
     #[test]
-    fn each_request_of_release_0_4_keeps_its_words_and_has_one_sender() {
+    fn each_request_keeps_its_words_and_has_one_sender() {
         let of_shards = "PING,PUBLISH s a 1  b 2,CHECK CONFIG SET a 1,RUN ACL DELUSER a,RULES 7,\
                          SYNC,MAP m,BEGIN 3,IMPORT 3 4 k keys,ROUTE";
         let of_controllers = "STATUS,SURVEY,GOAL 2,GOAL 2 AWAIT-ARCHIVE,ARCHIVED 3";
 
-        for (lines, is_shard) in [(of_shards, true), (of_controllers, false)] {
+        for (prefix, lines) in [("SHARD", of_shards), ("RESHARD", of_controllers)] {
             for line in lines.split(',') {
-                let legacy = format!("DEBUG SHARD {line}").into_bytes();
-                let words = split(&legacy);
-                let request = Request::from_admin(&words).expect(line);
-                assert_eq!(encode(&request, Dialect::Legacy), legacy);
-                assert_eq!(Request::from_shard(&words), None);
+                let encoded = format!("{prefix} {line}").into_bytes();
+                let words = split(&encoded);
+                let from_shard = Request::from_shard(&words);
+                let from_admin = Request::from_admin(&words);
+                assert_eq!(from_shard.is_some(), prefix == "SHARD", "{line}");
 
-                let current = encode(&request, Dialect::Current);
-                let words = split(&current);
-                assert_eq!(
-                    Request::from_shard(&words).as_ref(),
-                    is_shard.then_some(&request)
-                );
-                assert_eq!(
-                    Request::from_admin(&words).as_ref(),
-                    (!is_shard).then_some(&request)
-                );
+                let request = from_shard.xor(from_admin).expect(line);
+                assert_eq!(encode(&request), encoded);
             }
         }
     }

@@ -8,7 +8,6 @@ use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use rustls::AlertDescription;
 use tokio::net::TcpStream;
 use tokio_rustls::LazyConfigAcceptor;
 
@@ -86,19 +85,12 @@ async fn accept(
 }
 
 /// Performs the handshake of a shard session with any node of the cluster `cluster_id`, as the node
-/// with these `credentials`. Returns `None` if that node's release has no shard sessions. The
-/// caller must apply a timeout.
+/// with these `credentials`. The caller must apply a timeout.
 pub async fn connect(
     credentials: &Credentials,
     cluster_id: &str,
     tcp: TcpStream,
-) -> io::Result<Option<Stream>> {
-    let unsupported = rustls::Error::AlertReceived(AlertDescription::NoApplicationProtocol);
-    match credentials.connect_to_shard(cluster_id, tcp).await {
-        Ok(stream) => Ok(Some(Box::new(stream))),
-        Err(e) if e.get_ref().and_then(|inner| inner.downcast_ref()) == Some(&unsupported) => {
-            Ok(None)
-        }
-        Err(e) => Err(e),
-    }
+) -> io::Result<Stream> {
+    let stream = credentials.connect_to_shard(cluster_id, tcp).await?;
+    Ok(Box::new(stream))
 }

@@ -54,9 +54,9 @@ pub struct Client {
     pub(crate) capa_shards: AtomicBool,
     /// If another shard routes this session here, the version of its slot map; otherwise 0.
     pub(crate) routed_by: AtomicU64,
-    /// The number of that shard, unless it runs release 0.4.0.
+    /// The number of that shard.
     pub(crate) routed_from: OnceLock<u16>,
-    /// The id of the client that a routed session serves, or 0 if release 0.4.0 has routed it.
+    /// The id of the client that a routed session serves.
     pub(crate) routed_for: AtomicU64,
     /// The client's router waits for the reply to a blocking request.
     pub(crate) is_blocked_elsewhere: AtomicBool,

@@ -138,7 +138,7 @@ impl Server {
         if !client.about.lock().tracking {
             return;
         }
-        // A router takes pushes in both protocol versions, unless it runs release 0.4.0.
+        // A router takes pushes in both protocol versions.
         if client.routed_from.get().is_some() {
             return client.send(message.resp3.clone());
         }

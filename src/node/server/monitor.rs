@@ -244,8 +244,8 @@ pub fn redacted<'a>(name: &str, args: &[&'a [u8]]) -> Option<Vec<&'a [u8]>> {
         "acl|setuser" => args[2..].fill(REDACTED),
         // Other shards pass on their clients' commands and messages.
         "debug" => {
-            let name_at = pontoon_net::shard_requests::prefix_len(&args)?;
-            args.get_mut(name_at + 1..)?.fill(REDACTED);
+            let is_request = pontoon_net::shard_requests::has_prefix(&args);
+            args.get_mut(2..).filter(|_| is_request)?.fill(REDACTED);
         }
         // These take another command, with its secrets, as their arguments.
         "acl|dryrun" | "command|getkeys" | "command|getkeysandflags" => {

@@ -364,8 +364,7 @@ impl Shards {
         }
     }
 
-    /// Has the clients with BCAST look for shards that they do not cover. Closes those with
-    /// REDIRECT if a shard cannot serve them, upon which their drivers discard their caches.
+    /// Has the clients with BCAST look for shards that they do not cover.
     fn review_trackers(&self) {
         let server = self.server.upgrade();
         let Some(server) = server.filter(|server| self.listed() > 1 && !server.live.redirects())
@@ -373,17 +372,9 @@ impl Shards {
             return;
         };
 
-        let has_legacy_shard = self.has_legacy_shard();
         for client in server.clients.list() {
-            let about = client.about.lock();
-            let redirects = about.redirect > 0;
-            let broadcasts = about.broadcast;
-            drop(about);
-
-            let is_plain = !client.operator && !client.capa_shards.load(Relaxed);
-            if redirects && is_plain && has_legacy_shard {
-                client.kill();
-            } else if broadcasts {
+            let broadcasts = client.about.lock().broadcast;
+            if broadcasts {
                 client.wake();
             }
         }

@@ -231,7 +231,7 @@ def test_a_change_goes_on_after_everything_was_killed(launch):
 
     with concurrent.futures.ThreadPoolExecutor() as pool:
         interrupted = pool.submit(service.reshard, 3)
-        wait_for("a move", lambda: '"copying"' in service.command("DEBUG", "SHARD", "STATUS"))
+        wait_for("a move", lambda: '"copying"' in service.command("RESHARD", "STATUS"))
         service.set_count(3)
         service.process.kill()
         for shard in service.shards:
@@ -256,7 +256,7 @@ def test_a_move_waits_for_clocks_that_agree_and_excludes_transfers(launch, tmp_p
 
     with concurrent.futures.ThreadPoolExecutor() as pool:
         change = pool.submit(service.reshard, 2)
-        wait_for("the refusal", lambda: "250 ms" in service.command("DEBUG", "SHARD", "STATUS"))
+        wait_for("the refusal", lambda: "250 ms" in service.command("RESHARD", "STATUS"))
         refusals = [
             pontoon(*transfer, "--dir", service.dir, check=False)
             for transfer in (

@@ -113,7 +113,7 @@ def test_no_write_is_lost_with_20_kills_during_moves(launch, mode):
 
     def party_of_a_move():
         for directory in [service.dir, *service.dir.glob("shard-?")]:
-            status = json.loads(Service(directory).command("DEBUG", "SHARD", "STATUS"))
+            status = json.loads(Service(directory).command("RESHARD", "STATUS"))
             if moving := status.get("moving"):
                 target = (
                     service.dir / f"shard-{moving['target']}" if moving["target"] else service.dir

@@ -26,7 +26,7 @@ def refused_change(service, count):
 
 
 def status(shard):
-    return json.loads(shard.command("DEBUG", "SHARD", "STATUS"))
+    return json.loads(shard.command("RESHARD", "STATUS"))
 
 
 def reported_keys(shard):
@@ -37,7 +37,7 @@ def reported_keys(shard):
 
 def hold_move(service, count, source):
     """Starts a change, and returns its epoch once the copied keys wait for their handover."""
-    service.command("DEBUG", "SHARD", "GOAL", count, "AWAIT-ARCHIVE")
+    service.command("RESHARD", "GOAL", count, "AWAIT-ARCHIVE")
     wait_for("the copy", lambda: "awaiting_archive" in str(status(source)))
     return status(source)["moving"]["epoch"]
 
@@ -72,7 +72,7 @@ def test_a_move_stops_if_clients_fill_its_target(launch, plan):
     epoch = hold_move(service, 1, source)
     counted = sum(map(reported_keys, service.shards))
     added = fill_tag(client, "b", 40)
-    source.command("DEBUG", "SHARD", "ARCHIVED", epoch)
+    source.command("RESHARD", "ARCHIVED", epoch)
     wait_for("the end of the attempt", lambda: not status(source)["moving"])
     assert client.dbsize() == keys + added and counted == keys
     wait_for("the stall", lambda: status(source)["stall"])
@@ -152,7 +152,7 @@ def test_a_move_does_not_bring_back_deleted_code(launch):
     def is_handed_over():
         # After a slow handover, the move starts again with another epoch.
         if moving := status(second)["moving"]:
-            second.command("DEBUG", "SHARD", "ARCHIVED", moving["epoch"])
+            second.command("RESHARD", "ARCHIVED", moving["epoch"])
         return len(status(first)["map"]["runs"]) == 1
 
     wait_for("the handover", is_handed_over)

@@ -17,7 +17,7 @@ pytestmark = [pytest.mark.chaos, pytest.mark.heavy]
 
 
 def goal_of(service):
-    return json.loads(service.command("DEBUG", "SHARD", "STATUS"))["map"]["goal"]
+    return json.loads(service.command("RESHARD", "STATUS"))["map"]["goal"]
 
 
 def kill_primary(shard, bank):

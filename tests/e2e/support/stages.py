@@ -65,7 +65,7 @@ class Records:
         return self.has(f"replaced/{self.old_ids[0]}/cluster.json")
 
     def shard_status(self, shard):
-        return json.loads(Service(self.dir(shard)).command("DEBUG", "SHARD", "STATUS"))
+        return json.loads(Service(self.dir(shard)).command("RESHARD", "STATUS"))
 
     def awaits_archive(self, source):
         """Whether a shard has copied keys to another, and waits for the controller."""

@@ -190,7 +190,7 @@ def waiting_move(service, after_epoch=0):
 
     def find():
         for shard in service.shards:
-            move = json.loads(shard.command("DEBUG", "SHARD", "STATUS"))["moving"]
+            move = json.loads(shard.command("RESHARD", "STATUS"))["moving"]
             if move and move["stage"] == "awaiting_archive" and move["epoch"] > after_epoch:
                 return shard, move["epoch"]
         return None
@@ -222,9 +222,9 @@ def test_record_moving_shards_and_their_backups(release, launch, tmp_path):
 
     # As under a console, each move waits for a confirmation. Only the first one gets it.
     add_third_shard(service)
-    wait_for("the goal", lambda: service.command("DEBUG", "SHARD", "GOAL", 3, "AWAIT-ARCHIVE"))
+    wait_for("the goal", lambda: service.command("RESHARD", "GOAL", 3, "AWAIT-ARCHIVE"))
     source, epoch = waiting_move(service)
-    source.command("DEBUG", "SHARD", "ARCHIVED", epoch)
+    source.command("RESHARD", "ARCHIVED", epoch)
     waiting_move(service, epoch)
     pontoon("backup", "create", *backup)
 

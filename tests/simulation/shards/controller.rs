@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use tokio::time::timeout;
 
-use pontoon_net::shard_requests::{ControllerRequest, Dialect};
+use pontoon_net::shard_requests::ControllerRequest;
 use pontoon_net::shard_status::{Stage, Status};
 use pontoon_resp::Value;
 use pontoon_resp_client::AsyncClient;
@@ -63,7 +63,7 @@ fn random_node(shared: &Shared) -> u64 {
 }
 
 async fn ask(shared: &Shared, node: u64, request: ControllerRequest) -> Option<Value> {
-    let command = request.encode(Dialect::Current);
+    let command = request.encode();
     let exchange = async {
         let socket = shared.net.admin(CLIENTS, node).await?;
         let mut session = AsyncClient::new(socket, usize::MAX, None);

@@ -10,7 +10,6 @@ use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 
 use pontoon_net::shard_directory::{Directory, Entry, FILE_NAME};
-use pontoon_net::shard_requests::Dialect;
 use pontoon_net::transport::Stream;
 use pontoon_raft::group::Group;
 use pontoon_server::replicas::{Checkpoint, Checkpoints, Cursor, Replicas};
@@ -101,7 +100,7 @@ impl shards::Connector for Connector {
             let cluster_id = self.cluster_id.clone();
             async move {
                 let socket = net.shard(host, cluster_id, peer.parse()?).await?;
-                Ok((Box::new(socket) as Stream, Dialect::Current))
+                Ok(Box::new(socket) as Stream)
             }
         };
         FuturesUnordered::from_iter(shard.peers.into_iter().map(connect)).boxed()

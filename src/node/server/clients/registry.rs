@@ -21,7 +21,7 @@ use crate::limits::{ADMIN_SESSIONS_MAX, DISCONNECTS_MAX};
 const SHARD_SHIFT: u32 = 36;
 const NODE_SHIFT: u32 = 40;
 
-/// The shard that has accepted the client with this id. Nodes of release 0.4.0 always give 0.
+/// The shard that has accepted the client with this id.
 pub(crate) fn shard_of(id: u64) -> u16 {
     ((id % (1 << NODE_SHIFT)) >> SHARD_SHIFT) as u16
 }

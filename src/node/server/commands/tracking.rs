@@ -8,7 +8,6 @@ use pontoon_engine::command::tracking::Options;
 use pontoon_engine::command::{Args, CommandError, Cursor, quoted};
 use pontoon_resp::ReplyBuffer;
 
-use super::pubsub::sees_all_shards;
 use crate::clients::footprint::indexed_bytes;
 use crate::dispatch::{Exec, Handler};
 use crate::limits::TRACKING_PREFIXES_LEN_MAX;
@@ -62,13 +61,6 @@ fn parse<'a>(exec: &Exec<'_>, args: Args<'a>) -> Result<(Options, Vec<&'a [u8]>)
 }
 
 fn check_target(exec: &Exec<'_>, id: u64) -> Result<(), CommandError> {
-    let shards = exec.server.live.shards().filter(|_| sees_all_shards(exec));
-    if shards.is_some_and(|shards| shards.has_legacy_shard()) {
-        return Err(CommandError::new(
-            "ERR CLIENT TRACKING with REDIRECT needs a cluster client until all shards are upgraded",
-        ));
-    }
-
     let is_elsewhere = exec.session.attempts.has_looked_up_target
         && exec.server.shards_for_target(id).is_some()
         && exec.session.client.missing_target.load(Relaxed) != id;

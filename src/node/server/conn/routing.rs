@@ -178,10 +178,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
         };
 
         let mut ending = Vec::new();
-        // A router of release 0.4.0 names no origin, and would take the request for a reply.
-        if let Some(requeued) = &self.requeued
-            && self.session.client.routed_from.get().is_some()
-        {
+        if let Some(requeued) = &self.requeued {
             ending.push(UNSERVED);
             ending.extend(requeued.encode());
         }

@@ -120,14 +120,10 @@ pub(crate) fn of_request(session: &Session, spec: &Spec, args: Args<'_>) -> Smal
     slots
 }
 
-/// Whether a session's requests must stay within one slot: those of a cluster client, and those of
-/// a router of release 0.4.0, which has no coordinator.
+/// Whether a session's requests must stay within one slot, as those of a cluster client must.
 #[inline]
 pub(crate) fn is_confined(server: &Server, core: &EngineState, session: &Session) -> bool {
-    let client = &session.client;
-    shards::has_slots(server, core)
-        && (shards::speaks_cluster(server, session)
-            || client.is_routed() && client.routed_from.get().is_none())
+    shards::has_slots(server, core) && shards::speaks_cluster(server, session)
 }
 
 /// Returns what a plain client's request needs, or the error of one that no router could serve.

@@ -155,23 +155,17 @@ impl Shards {
 
         let lines: Vec<&[u8]> = lines.iter().map(|line| &line[..]).collect();
         let busy = report.busy.as_ref().map_or("", CommandError::as_str);
-        let request = if link.is_legacy() {
-            // This notices when the shard has been upgraded.
-            ShardRequest::Ping
-        } else {
-            ShardRequest::Activity(Activity {
-                origin: self.number,
-                clients: report.clients,
-                busy: busy.as_bytes(),
-                stream: report.stream,
-                lines: &lines,
-            })
-        };
+        let request = ShardRequest::Activity(Activity {
+            origin: self.number,
+            clients: report.clients,
+            busy: busy.as_bytes(),
+            stream: report.stream,
+            lines: &lines,
+        });
 
         let asking = self.peer(number).during(link.term, link.require(request));
         let reply = asking.await?.ok()?;
-        let is_wanted = !link.is_legacy() && reply == Value::Int(1);
         *known = Some(link);
-        Some(is_wanted)
+        Some(reply == Value::Int(1))
     }
 }

@@ -21,7 +21,7 @@ use parking_lot::Mutex;
 use tokio::sync::{Notify, oneshot};
 use tokio::time::{sleep, timeout};
 
-use pontoon_net::shard_requests::{Dialect, FeedItem, ShardRequest};
+use pontoon_net::shard_requests::{FeedItem, ShardRequest};
 use pontoon_resp::{Proto, Value};
 
 use super::Shards;
@@ -139,8 +139,6 @@ pub(crate) struct Feed {
     added: Notify,
     /// A confirmation has timed out, and nothing has arrived since.
     is_stalled: AtomicBool,
-    /// What the shard's primary spoke when it was last reached.
-    dialect: Mutex<Option<Dialect>>,
     /// The session in which the shard sends its own feed.
     source: Mutex<Option<Arc<Client>>>,
 }
@@ -181,26 +179,11 @@ impl Feed {
             queue.items.push_front(item);
         }
     }
-
-    fn speaks(&self, dialect: Dialect) -> bool {
-        *self.dialect.lock() == Some(dialect)
-    }
 }
 
 impl Shards {
     fn feed(&self, number: u16) -> &Arc<Feed> {
         &self.feeds[usize::from(number)]
-    }
-
-    /// Whether the primary of another shard is known to run release 0.4.0.
-    pub(crate) fn has_legacy_shard(&self) -> bool {
-        self.others()
-            .any(|number| self.feed(number).speaks(Dialect::Legacy))
-    }
-
-    /// Whether the primary of shard `number` is known to run a later release.
-    pub(super) fn is_upgraded(&self, number: u16) -> bool {
-        self.feed(number).speaks(Dialect::Current)
     }
 
     /// Whether a client with this `id` would be connected to another shard.
@@ -246,7 +229,7 @@ impl Shards {
     /// Waits until shard `number` has the items so far, unless it takes none.
     async fn await_feed(&self, number: u16) {
         let feed = self.feed(number);
-        if self.is_down(number) || feed.is_stalled.load(Relaxed) || feed.speaks(Dialect::Legacy) {
+        if self.is_down(number) || feed.is_stalled.load(Relaxed) {
             return;
         }
 
@@ -297,7 +280,6 @@ impl Shards {
         in_flight: &mut Vec<Item>,
     ) -> anyhow::Result<()> {
         let feed = self.feed(number);
-        *feed.dialect.lock() = Some(link.dialect);
         self.server()?.hub.start_feed(number, feed);
 
         while self.sends_feeds() == Some(true) && number < self.listed() {
@@ -314,7 +296,7 @@ impl Shards {
                 {
                     link.probe().await?;
                 }
-            } else if link.dialect == Dialect::Current {
+            } else {
                 *in_flight = items;
                 self.send_items(&mut link, in_flight).await?;
                 in_flight.clear();

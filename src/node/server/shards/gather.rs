@@ -165,16 +165,6 @@ impl Kind {
     fn tolerates_errors(self) -> bool {
         self.is_search() || matches!(self, Kind::Report | Kind::ByOwner)
     }
-
-    /// Whether release 0.4.0 can run the command. Its shards have clients with equal ids, and its
-    /// filters match the sessions of other shards.
-    fn suits_legacy(self, args: Args<'_>) -> bool {
-        match self {
-            Kind::Monitor | Kind::Unblock | Kind::ClientKill => false,
-            Kind::OneClient => !is(args[2], "id"),
-            _ => true,
-        }
-    }
 }
 
 pub(super) struct State {
@@ -193,14 +183,10 @@ impl Default for State {
     }
 }
 
-/// Why a shard's part is missing.
+/// The part of the shard with this number is missing.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-enum Missing {
-    #[error("shard {0} is unavailable")]
-    Unavailable(u16),
-    #[error("shard {0} must first be upgraded from release 0.4.0")]
-    Outdated(u16),
-}
+#[error("shard {0} is unavailable")]
+struct Missing(u16);
 
 /// A command for all shards.
 struct Request {
@@ -366,7 +352,7 @@ pub(super) fn run_nested(
     let permit = shards.gather.nested.clone().try_acquire_owned();
     let permit = permit.map_err(|_| NOT_NESTED)?;
     if let Some(shard) = request.others.iter().find(|shard| shards.is_down(**shard)) {
-        let reason = Missing::Unavailable(*shard);
+        let reason = Missing(*shard);
         return Err(CommandError::text(format!("CLUSTERDOWN {reason}")));
     }
 
@@ -465,7 +451,7 @@ impl Shards {
             timeout(limit, exchange).await.ok()
         };
         let result = self.peer(shard).unless(is_futile, asking).await;
-        result.flatten().unwrap_or(Err(Missing::Unavailable(shard)))
+        result.flatten().unwrap_or(Err(Missing(shard)))
     }
 
     async fn exchange_part(
@@ -477,7 +463,7 @@ impl Shards {
         // INFO can be repeated, so its link need not be probed first.
         let term = self.peer(shard).term();
         if request.kind == Kind::Info
-            && let Some(link) = known.take_if(|link| link.term >= term && !link.is_legacy())
+            && let Some(link) = known.take_if(|link| link.term >= term)
             && let Ok(part) = self.ask_over(link, shard, known, request).await
         {
             return Ok(part);
@@ -487,7 +473,7 @@ impl Shards {
             Ok(link) => Ok(link),
             Err(_) => self.await_link(shard).await,
         };
-        let link = link.map_err(|_| Missing::Unavailable(shard))?;
+        let link = link.map_err(|_| Missing(shard))?;
         self.ask_over(link, shard, known, request).await
     }
 
@@ -499,7 +485,7 @@ impl Shards {
         known: &mut Option<Link>,
         request: &Request,
     ) -> Result<Part, Missing> {
-        let unavailable = Missing::Unavailable(shard);
+        let unavailable = Missing(shard);
         let db = request.db.to_string();
         let mut command: Vec<&[u8]> = Vec::new();
         if request.db != 0 {
@@ -507,20 +493,13 @@ impl Shards {
         }
         command.extend(request.args.iter().map(|word| &word[..]));
 
-        let part = if !link.is_legacy() {
-            let asking = link.ask(ShardRequest::Gather {
-                origin: self.number,
-                command: &command,
-            });
-            match asking.await.map_err(|_| unavailable)? {
-                Value::Error(error) if error == NOT_PRIMARY.as_str() => Err(unavailable),
-                reply => Ok(Part::decode(shard, reply)),
-            }
-        } else if request.kind.suits_legacy(&command) {
-            let reply = link.run_as_admin(&command).await;
-            Ok(Part::bare(shard, reply.map_err(|_| unavailable)?))
-        } else {
-            Err(Missing::Outdated(shard))
+        let asking = link.ask(ShardRequest::Gather {
+            origin: self.number,
+            command: &command,
+        });
+        let part = match asking.await.map_err(|_| unavailable)? {
+            Value::Error(error) if error == NOT_PRIMARY.as_str() => Err(unavailable),
+            reply => Ok(Part::decode(shard, reply)),
         };
         *known = Some(link);
         part
@@ -531,7 +510,7 @@ impl Shards {
         let mut known = self.gather.links[usize::from(shard)].lock().await;
         let request = ShardRequest::CloseRouted(clients.to_vec());
         if let Some(mut link) = known.take()
-            && (link.is_legacy() || link.ask(request).await.is_ok())
+            && link.ask(request).await.is_ok()
         {
             *known = Some(link);
         }

@@ -4,10 +4,7 @@
 //! whole service from any shard, so nothing changes for it. `cluster_clients` handles the guests
 //! that take the URI for shard 0.
 //!
-//! Invariants:
-//! - No shard makes an offer while a node of the service runs release 0.4.0, which neither
-//!   recognizes a guest nor reports on the whole service.
-//! - A shard that is being removed withdraws its offer before it closes a guest.
+//! Invariant: a shard that is being removed withdraws its offer before it closes a guest.
 
 mod cluster_clients;
 
@@ -176,10 +173,7 @@ impl Shards {
 
     /// Whether the service URI may lead to other shards than shard 0.
     fn is_uri_shared(&self, server: &Server) -> bool {
-        let directory = self.directory();
-        let mut entries = directory.shards.iter();
-        let has_old_nodes = entries.any(|entry| entry.legacy_credentials().is_some());
-        !has_old_nodes && (!server.live.redirects() || self.peer(0).is_unavailable())
+        !server.live.redirects() || self.peer(0).is_unavailable()
     }
 
     /// Makes the connection of each guest check whether it can close.

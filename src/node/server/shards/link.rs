@@ -12,10 +12,10 @@ use futures_util::stream::BoxStream;
 use tokio::time::timeout;
 
 use pontoon_common::limits::OPERATOR_REPLY_LEN_MAX;
-use pontoon_net::shard_requests::{Dialect, ShardRequest};
+use pontoon_net::shard_requests::ShardRequest;
 use pontoon_net::shard_status::Status;
 use pontoon_net::transport::Stream;
-use pontoon_resp::{Value, put_request};
+use pontoon_resp::Value;
 use pontoon_resp_client::AsyncClient;
 
 use super::{Connections, Shards};
@@ -42,7 +42,6 @@ pub(super) enum Standbys {
 
 pub(super) struct Link {
     client: AsyncClient<Stream>,
-    pub dialect: Dialect,
     /// The Raft term of the primary, plus `term_base`.
     pub term: u64,
     /// `Peer::term_base` from before the shard's addresses were looked up.
@@ -131,15 +130,13 @@ impl Link {
     }
 
     async fn over(
-        opened: anyhow::Result<(Stream, Dialect)>,
+        opened: anyhow::Result<Stream>,
         standbys: Standbys,
         term_base: u64,
     ) -> anyhow::Result<Link> {
-        let (stream, dialect) = opened?;
-        let client = AsyncClient::new(stream, OPERATOR_REPLY_LEN_MAX, None);
+        let client = AsyncClient::new(opened?, OPERATOR_REPLY_LEN_MAX, None);
         let mut link = Link {
             client,
-            dialect,
             term: 0,
             term_base,
         };
@@ -151,22 +148,6 @@ impl Link {
         }
         link.probe().await?;
         Ok(link)
-    }
-
-    /// Whether the node runs release 0.4.0.
-    pub(super) fn is_legacy(&self) -> bool {
-        self.dialect == Dialect::Legacy
-    }
-
-    /// Runs a command in RESP3 on a node of release 0.4.0, where a link is an admin session.
-    pub(super) async fn run_as_admin(&mut self, command: &[&[u8]]) -> anyhow::Result<Value> {
-        let mut requests = Vec::new();
-        put_request(&mut requests, &["HELLO", "3"]);
-        put_request(&mut requests, command);
-        timeout(REPLY_TIMEOUT, self.client.send_bytes(&requests)).await??;
-
-        self.receive().await?;
-        self.receive().await
     }
 
     /// Fails unless the node still is the primary.
@@ -215,7 +196,7 @@ impl Link {
     }
 
     pub(super) async fn send(&mut self, request: ShardRequest<'_>) -> anyhow::Result<()> {
-        let words = request.encode(self.dialect);
+        let words = request.encode();
         Ok(timeout(REPLY_TIMEOUT, self.write(&words)).await??)
     }
 

@@ -24,7 +24,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use pontoon_engine::{Engine, EngineState};
 use pontoon_net::shard_directory::SHARDS_MAX;
-use pontoon_net::shard_requests::{Dialect, ShardRequest};
+use pontoon_net::shard_requests::ShardRequest;
 use pontoon_resp::put_request;
 
 use super::Shards;
@@ -142,7 +142,7 @@ impl Peer {
 /// Whether `input` is exactly one ping.
 pub(crate) fn is_ping(input: &[u8]) -> bool {
     let mut ping = Vec::new();
-    put_request(&mut ping, &ShardRequest::Ping.encode(Dialect::Current));
+    put_request(&mut ping, &ShardRequest::Ping.encode());
     input == ping
 }
 

@@ -15,7 +15,7 @@ use pontoon_engine::command::table::{self, Flags, Spec};
 use pontoon_engine::command::{Args, CommandError};
 use pontoon_engine::region::is_standby;
 use pontoon_net::shard_requests::{
-    ControllerRequest, Publication, Request, ShardRequest, prefix_len,
+    ControllerRequest, Publication, Request, ShardRequest, has_prefix,
 };
 use pontoon_resp::{Proto, ReplyBuffer, Value};
 
@@ -38,7 +38,7 @@ const DELIVERY_TURN: Duration = Duration::from_micros(500);
 #[inline]
 pub(crate) fn is_request(session: &Session, args: Args<'_>) -> bool {
     session.client.is_shard.load(Relaxed)
-        || session.login.is_admin && !session.replication.is_source && prefix_len(args).is_some()
+        || session.login.is_admin && !session.replication.is_source && has_prefix(args)
 }
 
 /// Decodes a request that this kind of session may send.

@@ -34,7 +34,6 @@ use super::{Shards, UNSUPPORTED};
 use crate::Server;
 use crate::commands::{config, debug};
 use crate::dispatch::Exec;
-use crate::logins::{CLIENT_CA, TOKEN_RULES};
 
 /// The number of the shard that holds the rules.
 pub(super) const HOLDER: u16 = 0;
@@ -106,12 +105,9 @@ pub(super) fn change(
 
         let command: Vec<&[u8]> = command.iter().map(|word| &word[..]).collect();
         let _turn = shards.rules.changing.lock().await;
-        // A shard of an older release would copy the settings for logins, and ignore them.
-        let are_upgraded = shards.others().all(|number| shards.is_upgraded(number));
-        let sets_logins = sets(&command, CLIENT_CA.name) || sets(&command, TOKEN_RULES.name);
         // Turning tiering off needs room on every shard, and removed databases must be empty there.
         let depends_on_data = sets(&command, tiering::SETTING) || sets(&command, "databases");
-        if depends_on_data || sets_logins && !are_upgraded {
+        if depends_on_data {
             shards.check_everywhere(&command).await?;
         }
 

@@ -3,8 +3,7 @@
 //! A node's credential is its own certificate. All shards have one CA, and the directory lists
 //! their cluster IDs.
 //!
-//! Invariants: only a node of a listed shard gets a session. A node uses an admin certificate only
-//! toward a node of release 0.4.0, and only while the directory names one.
+//! Invariant: only a node of a listed shard gets a session.
 
 use std::io;
 use std::net::SocketAddr;
@@ -18,10 +17,9 @@ use tokio::net::{TcpStream, lookup_host};
 
 use pontoon_common::background;
 use pontoon_net::shard_directory::Entry;
-use pontoon_net::shard_requests::Dialect;
 use pontoon_net::shard_transport::{self, Incoming};
 use pontoon_net::socket::Registration;
-use pontoon_net::tls::peer::{ALPN_RELAY, Credentials, Files};
+use pontoon_net::tls::peer::{Credentials, Files};
 use pontoon_net::transport::Stream;
 
 use crate::conn::Conn;
@@ -29,7 +27,7 @@ use crate::listener::{self, Job, Pool};
 use crate::{Server, Session, forward};
 
 /// The connections to the nodes of a shard, in the order in which they open or fail.
-pub type Connections = BoxStream<'static, anyhow::Result<(Stream, Dialect)>>;
+pub type Connections = BoxStream<'static, anyhow::Result<Stream>>;
 
 /// Opens the connections for sessions on another shard.
 pub trait Connector: Send + Sync {
@@ -53,7 +51,8 @@ impl Connector for TlsConnector {
     fn connect(&self, shard: Entry) -> Connections {
         let own = self.clone();
         let by_name = async move {
-            let credentials = read_credentials(own.cluster_id, own.files).await?;
+            let open = move || Credentials::open(&own.cluster_id, own.files);
+            let credentials = background::blocking(open).await??;
             let peers = shard.peers.clone().into_iter();
             let target = Arc::new(Target { credentials, shard });
             anyhow::Ok(select_all(
@@ -62,10 +61,6 @@ impl Connector for TlsConnector {
         };
         by_name.try_flatten_stream().boxed()
     }
-}
-
-async fn read_credentials(cluster_id: String, files: Files) -> anyhow::Result<Arc<Credentials>> {
-    Ok(background::blocking(move || Credentials::open(&cluster_id, files)).await??)
 }
 
 /// A shard that this node connects to with its `credentials`.
@@ -85,27 +80,11 @@ impl Target {
         by_address.try_flatten_stream().boxed()
     }
 
-    async fn connect_to(self: Arc<Self>, peer: SocketAddr) -> anyhow::Result<(Stream, Dialect)> {
-        let tcp = open_socket(peer).await?;
-        let opened = shard_transport::connect(&self.credentials, &self.shard.cluster_id, tcp);
-        if let Some(stream) = opened.await? {
-            return Ok((stream, Dialect::Current));
-        }
-
-        let outdated = || format!("the node at {peer} runs release 0.4.0 or older; upgrade it");
-        let files = self.shard.legacy_credentials().with_context(outdated)?;
-        let admin = read_credentials(self.shard.cluster_id.clone(), files).await?;
-        let (stream, _) = admin
-            .connect_any(open_socket(peer).await?, ALPN_RELAY)
-            .await?;
-        Ok((Box::new(stream), Dialect::Legacy))
+    async fn connect_to(self: Arc<Self>, peer: SocketAddr) -> anyhow::Result<Stream> {
+        let tcp = TcpStream::connect(peer).await.context(peer.to_string())?;
+        tcp.set_nodelay(true)?;
+        Ok(shard_transport::connect(&self.credentials, &self.shard.cluster_id, tcp).await?)
     }
-}
-
-async fn open_socket(peer: SocketAddr) -> anyhow::Result<TcpStream> {
-    let tcp = TcpStream::connect(peer).await.context(peer.to_string())?;
-    tcp.set_nodelay(true)?;
-    Ok(tcp)
 }
 
 /// Returns the function that has the threads of `pool` serve shard sessions.

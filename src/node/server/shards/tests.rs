@@ -158,14 +158,12 @@ fn a_node_of_another_cluster_cannot_use_the_directory() {
 }
 
 #[test]
-fn only_admin_sessions_can_act_as_a_shard_of_release_0_4() {
+fn an_admin_session_cannot_act_as_a_shard() {
     let mut shell = shard(0);
-    let request = "debug shard RUN config set timeout 5";
-    assert!(shell.run(request).starts_with('-'));
-
     shell.session.login.is_admin = true;
-    assert_eq!(shell.run(request), "OK");
-    assert_eq!(shell.run("debug shard RUN flushall"), "-ERR syntax error");
+
+    let reply = shell.run("shard RUN config set timeout 5");
+    assert_eq!(reply, "-ERR syntax error");
 }
 
 #[test]

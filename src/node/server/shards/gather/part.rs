@@ -42,7 +42,7 @@ pub(super) struct Part {
     pub notes: Notes,
 }
 
-/// Each command fills in its own fields. Release 0.4.0 sends none.
+/// Each command fills in its own fields.
 #[derive(Default, Serialize, Deserialize)]
 #[serde(default)]
 pub(super) struct Notes {

@@ -28,7 +28,7 @@ fn gathered(shells: &mut [Shell], line: &str, missing: &[u16]) -> Value {
         let mut exec = Exec::new(&shell.server, &mut core, &mut shell.session);
         parts.push(Part::own(&mut exec, shard, request.kind, spec, &args));
     }
-    let missing: Vec<_> = missing.iter().copied().map(Missing::Unavailable).collect();
+    let missing: Vec<_> = missing.iter().copied().map(Missing).collect();
     merge::apply(&request, parts, &missing)
 }
 

@@ -75,8 +75,7 @@ impl Sessions {
         let version: &[u8] = if proto == Proto::Resp3 { b"3" } else { b"2" };
         let options = serde_json::to_vec(&tracking).unwrap_or_default();
         for upstream in &mut self.upstreams {
-            let knows_steps = upstream.is_local || self.shards.is_upgraded(upstream.shard);
-            upstream.is_current &= can_change && knows_steps && !upstream.owes_parts();
+            upstream.is_current &= can_change && !upstream.owes_parts();
             upstream.catch_up(&[prefix, name, version, &options[..]]);
         }
 
