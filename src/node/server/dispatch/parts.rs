@@ -175,7 +175,7 @@ impl Request<'_> {
 
         let flags = step.flags(self.server, self.core);
         // The coordinator waits for the end of a pause without locks, so that reads go on.
-        if step.clock.is_some() && paused_until(self.core, flags).is_some() {
+        if paused_until(self.core, flags).is_some() {
             return Err(PAUSED.into());
         }
         self.await_slots_of_step(step, keys)?;
@@ -251,16 +251,7 @@ impl Request<'_> {
             return Ok(None);
         }
 
-        let reading = match step.clock {
-            Some(clock) => Some(apply_clock(
-                self.core,
-                clock,
-                part,
-                &named,
-                !new_keys.is_empty(),
-            )?),
-            None => None,
-        };
+        let reading = apply_clock(self.core, step.clock, part, &named, !new_keys.is_empty())?;
 
         let mut output = Output::default();
         let mut abort = None;
@@ -306,9 +297,7 @@ impl Request<'_> {
         }
         part.accept(self.core, draft)?;
         super::replies::count_errors(self.server, self.session, output.errors);
-        if let Some(reading) = reading {
-            output.replies.bulk(&reading.encode());
-        }
+        output.replies.bulk(&reading.encode());
         Ok(Some(output))
     }
 

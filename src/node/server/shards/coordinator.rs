@@ -23,7 +23,6 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
-use parking_lot::Mutex;
 use tokio::time::Instant;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
@@ -38,7 +37,6 @@ use self::placement::{Answer, Placement};
 use self::request::{Command, Request};
 use self::transaction::Transaction;
 use self::undeclared::Strays;
-use super::listing;
 use super::participant::wire;
 use super::router::{self, Caller, Failure, Procedure, RoutedSession};
 use crate::{Session, dispatch};
@@ -46,8 +44,6 @@ use crate::{Session, dispatch};
 /// How long a request is tried again after conflicts, and the longest pause between attempts.
 const RETRY_TIME_MAX: Duration = Duration::from_secs(10);
 const PAUSE_MS_MAX: u64 = 50;
-/// How long a coordinator sends only the steps of release 0.5.0 after it has met such a shard.
-const OUTDATED_INTERVAL: Duration = Duration::from_secs(5);
 /// A request with this many keys runs on all its shards before it prepares any. A prepared part
 /// waits only two seconds for the others.
 const LARGE_REQUEST_KEYS: usize = 4096;
@@ -64,16 +60,6 @@ pub(crate) struct State {
     /// The requests of this node's clients that have run on several shards.
     pub crossing: AtomicU64,
     pub strays: Strays,
-    /// When a shard has last refused a timed step.
-    outdated_at: Mutex<Option<Instant>>,
-}
-
-impl State {
-    fn may_send_timed_steps(&self) -> bool {
-        self.outdated_at
-            .lock()
-            .is_none_or(|at| at.elapsed() > OUTDATED_INTERVAL)
-    }
 }
 
 /// Why an attempt has no reply. Unless its outcome is unknown, it has changed nothing.
@@ -86,8 +72,6 @@ enum Interruption {
     Paused(u16),
     /// See [`time`].
     Stale,
-    /// A shard runs release 0.5.0.
-    Outdated,
     /// The [`History`] has changed, so that the next attempt runs a script in another way.
     Repeat,
     WatchFailed,
@@ -167,9 +151,6 @@ async fn run(caller: &Caller, request: &Request) -> Option<BytesMut> {
                 started = Instant::now();
             }
             Err(Interruption::Stale) => history.stale_attempts += 1,
-            Err(Interruption::Outdated) => {
-                *caller.shards.coordinator.outdated_at.lock() = Some(Instant::now());
-            }
             Err(Interruption::Repeat) => {}
         }
     };
@@ -250,10 +231,6 @@ async fn run_across(
     transaction: &mut Transaction<'_>,
     request: &Request,
 ) -> Result<BytesMut, Interruption> {
-    let lists_keys = |command: &Command| listing::lists_keys(command.spec);
-    if !transaction.is_timed && request.commands.iter().any(lists_keys) {
-        return Err(listing::TOO_OLD.into());
-    }
     for (shard, session_id) in &request.watchers {
         transaction.check_watch(*shard, *session_id)?;
     }

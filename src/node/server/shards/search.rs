@@ -17,7 +17,7 @@ use futures_util::future::join_all;
 use pontoon_common::{background, memory};
 use pontoon_engine::command::table::{Categories, Flags, Spec};
 use pontoon_engine::command::{Args, CommandError, blocking};
-use pontoon_engine::indexes::shards::{NEEDS_UPGRADE, checksum};
+use pontoon_engine::indexes::shards::checksum;
 use pontoon_engine::shard::MOVING;
 use pontoon_engine::{EngineState, indexes};
 use pontoon_resp::ReplyBuffer;
@@ -31,12 +31,6 @@ use crate::{Session, dispatch};
 const INLINE_MERGE_MAX: usize = 256 << 10;
 /// How many times their length the parts take in memory while they are merged and sent on.
 const MERGE_MEMORY_FACTOR: usize = 4;
-
-/// How release 0.5.0 refuses a round. The client's node has checked the number of arguments.
-const OLD_REFUSALS: [&str; 2] = [
-    "ERR search is not supported",
-    "ERR wrong number of arguments",
-];
 
 /// Why an attempt has ended early.
 enum Interruption {
@@ -246,8 +240,6 @@ fn check_reply(reply: BytesMut) -> Result<BytesMut, Interruption> {
     let error = String::from_utf8_lossy(error.strip_suffix(b"\r\n").unwrap_or(error));
     Err(if error == OUTDATED.0 {
         Interruption::Outdated
-    } else if OLD_REFUSALS.iter().any(|start| error.starts_with(start)) {
-        Interruption::Error(NEEDS_UPGRADE.to_string())
     } else {
         Interruption::Error(error.into_owned())
     })

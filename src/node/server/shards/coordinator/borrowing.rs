@@ -3,8 +3,7 @@
 //! The executor has the most bytes of the values that the command reads. Keys that it only writes
 //! travel as outlines, so LMOVE or the destination of SUNIONSTORE can have any size.
 //!
-//! A whole script runs in this way only if it needs too many round trips for `script`, or while some
-//! shard runs release 0.5.0.
+//! A whole script runs in this way only if it needs too many round trips for `script`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -154,7 +153,7 @@ async fn owner_of_heaviest(
             .or_insert_with(|| vec![Bytes::from_static(custom::WEIGH)])
             .push(name.clone());
     }
-    if requests.len() < 2 || !transaction.is_timed {
+    if requests.len() < 2 {
         return Ok(owner_of_most_reads(transaction, command));
     }
 

@@ -54,10 +54,6 @@ pub(super) async fn run(
     anchor: u16,
     number: u64,
 ) -> Result<Bytes, Interruption> {
-    if !transaction.is_timed {
-        return borrowing::run(transaction, command).await;
-    }
-
     let id = queue_for(
         transaction,
         anchor,

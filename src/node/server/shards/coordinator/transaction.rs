@@ -87,8 +87,6 @@ pub(super) struct Transaction<'a> {
     /// The database of the operations that are queued from now on.
     pub db: u32,
     pub history: &'a mut History,
-    /// False while some shard runs release 0.5.0, whose steps have no time and no script calls.
-    pub is_timed: bool,
     pub time: Time,
     /// The context of the commands that are queued from now on, if a script has called them.
     pub call: Option<ScriptCall>,
@@ -120,7 +118,6 @@ impl<'a> Transaction<'a> {
             caller,
             map,
             db: caller.db(),
-            is_timed: caller.shards.coordinator.may_send_timed_steps(),
             time: Time::new(history.stale_attempts < STALE_ATTEMPTS_MAX),
             history,
             call: None,
@@ -404,7 +401,7 @@ impl<'a> Transaction<'a> {
         if needs_time {
             self.time.fix_early();
         }
-        let clock = self.is_timed.then(|| self.time.clock());
+        let clock = self.time.clock();
 
         let caching = self.caching;
         let part = self.part(shard);
@@ -497,10 +494,6 @@ impl<'a> Transaction<'a> {
             Reply::Locked | Reply::Lost => Err(Interruption::Conflict),
             Reply::Paused => Err(Interruption::Paused(shard)),
             Reply::Stale => Err(Interruption::Stale),
-            // This is how release 0.5.0 answers a request that it does not know.
-            Reply::Failed(text) if self.is_timed && text == CommandError::SYNTAX.as_str() => {
-                Err(Interruption::Outdated)
-            }
             Reply::Failed(text) => Err(CommandError::text(String::from_utf8_lossy(&text)).into()),
             Reply::Ok => Err(MALFORMED.into()),
         }

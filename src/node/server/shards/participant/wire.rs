@@ -4,8 +4,8 @@
 //! after it. Its reply is an array of strings: its receipt, the reply of each operation, and the
 //! receipt's stamp, which is known only after the commit.
 //!
-//! Release 0.5.0 knows only `STEP`. A `TIMED-STEP` also has a [`Clock`] and may have [`ScriptCall`]s,
-//! and its reply has a [`Reading`] after those of the operations.
+//! A step also has a [`Clock`] and may have [`ScriptCall`]s, and its reply has a [`Reading`] after
+//! those of the operations.
 //!
 //! Invariant: the encoding never changes, so that releases understand each other.
 
@@ -118,8 +118,7 @@ pub(crate) struct Step<'a> {
     pub locks: Vec<(&'a [u8], Mode)>,
     pub ops: Vec<Op<'a>>,
     pub then: Then,
-    /// `None` if the coordinator or some shard runs release 0.5.0.
-    pub clock: Option<Clock>,
+    pub clock: Clock,
 }
 
 #[derive(Debug, PartialEq, Eq)]
@@ -162,12 +161,7 @@ impl<'a> Request<'a> {
         let name = |name: &'static str| Cow::Borrowed(name.as_bytes());
         match self {
             Request::Step(step) => {
-                let form = if step.clock.is_some() {
-                    "TIMED-STEP"
-                } else {
-                    "STEP"
-                };
-                words.extend([name(form), Cow::Owned(step.header())]);
+                words.extend([name("TIMED-STEP"), Cow::Owned(step.header())]);
                 words.extend(step.locks.iter().map(|(key, _)| Cow::Borrowed(*key)));
                 words.extend(
                     step.ops
@@ -192,11 +186,8 @@ impl<'a> Request<'a> {
 
     pub(crate) fn decode(words: Args<'a>) -> Option<Request<'a>> {
         match words {
-            [PREFIX, b"STEP", header, rest @ ..] => {
-                Step::decode(header, rest, false).map(Request::Step)
-            }
             [PREFIX, b"TIMED-STEP", header, rest @ ..] => {
-                Step::decode(header, rest, true).map(Request::Step)
+                Step::decode(header, rest).map(Request::Step)
             }
             [PREFIX, b"FINISH", receipt] => decode_receipt(receipt).map(Request::Finish),
             [PREFIX, b"RELEASE"] => Some(Request::Release),
@@ -211,10 +202,8 @@ impl<'a> Step<'a> {
     fn header(&self) -> Vec<u8> {
         let mut header = vec![u8::from(self.is_first), u8::from(self.checks_watch)];
         put_u64(&mut header, self.wait_ms);
-        if let Some(clock) = self.clock {
-            put_u64(&mut header, clock.time_ms);
-            put_u64(&mut header, clock.valid_until_ms);
-        }
+        put_u64(&mut header, self.clock.time_ms);
+        put_u64(&mut header, self.clock.valid_until_ms);
 
         put_u64(&mut header, self.locks.len() as u64);
         header.extend(
@@ -225,13 +214,10 @@ impl<'a> Step<'a> {
 
         put_u64(&mut header, self.ops.len() as u64);
         for op in &self.ops {
-            // Database 0 thus adds nothing to the encoding of release 0.5.0.
             let is_custom = op.kind == OpKind::Custom;
             put_u64(&mut header, u64::from(op.db) << 1 | u64::from(is_custom));
             put_u64(&mut header, op.words.len() as u64);
-            if self.clock.is_some() {
-                ScriptCall::encode(op.call, &mut header);
-            }
+            ScriptCall::encode(op.call, &mut header);
         }
 
         match &self.then {
@@ -250,18 +236,15 @@ impl<'a> Step<'a> {
         header
     }
 
-    fn decode(mut header: &[u8], mut words: Args<'a>, is_timed: bool) -> Option<Step<'a>> {
+    fn decode(mut header: &[u8], mut words: Args<'a>) -> Option<Step<'a>> {
         let mut number = || get_u64(&mut header).ok();
         let is_first = number()? != 0;
         let checks_watch = number()? != 0;
         let wait_ms = number()?;
-        let mut clock = None;
-        if is_timed {
-            clock = Some(Clock {
-                time_ms: number()?,
-                valid_until_ms: number()?,
-            });
-        }
+        let clock = Clock {
+            time_ms: number()?,
+            valid_until_ms: number()?,
+        };
 
         let mut locks = Vec::new();
         for _ in 0..number()? {
@@ -286,11 +269,7 @@ impl<'a> Step<'a> {
                 kind,
                 db: (db_and_kind >> 1).try_into().ok()?,
                 words: words.split_off(..len)?.to_vec(),
-                call: if is_timed {
-                    ScriptCall::decode(&mut number)?
-                } else {
-                    None
-                },
+                call: ScriptCall::decode(&mut number)?,
             });
         }
 
@@ -358,8 +337,6 @@ impl Reply {
             LOST => Reply::Lost,
             PAUSED => Reply::Paused,
             STALE => Reply::Stale,
-            // This is the answer of release 0.4.0.
-            text if text.starts_with(b"-ERR unknown command") => failed(TOO_OLD.as_str()),
             [b'-', text @ ..] => Reply::Failed(raw.slice_ref(text.trim_ascii_end())),
             _ => decode_done(&raw).unwrap_or_else(|| failed("ERR malformed reply from a shard")),
         }
@@ -415,7 +392,7 @@ mod tests {
 
     #[test]
     fn requests_are_decoded_as_they_were_encoded() {
-        let step = |then, clock: Option<Clock>| {
+        let step = |then, is_called: bool| {
             let call = ScriptCall {
                 purpose: Purpose::Check,
                 has_written: true,
@@ -431,26 +408,25 @@ mod tests {
                     kind: OpKind::Command,
                     db: 300,
                     words: vec![&b"get"[..], &b"b"[..]],
-                    call: clock.map(|_| call),
+                    call: is_called.then_some(call),
                 }],
                 then,
-                clock,
+                clock: Clock {
+                    time_ms: 1,
+                    valid_until_ms: u64::MAX,
+                },
             })
         };
 
-        let clock = Clock {
-            time_ms: 1,
-            valid_until_ms: u64::MAX,
-        };
         for request in [
-            step(Then::Hold, None),
-            step(Then::Hold, Some(clock)),
-            step(Then::Prepare { decider: 7 }, None),
+            step(Then::Hold, false),
+            step(Then::Hold, true),
+            step(Then::Prepare { decider: 7 }, false),
             step(
                 Then::Commit {
                     prepared: vec![RECEIPT; 2],
                 },
-                Some(clock),
+                true,
             ),
             Request::AwaitUnpause,
             Request::Finish(RECEIPT),
