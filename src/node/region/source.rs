@@ -83,21 +83,6 @@ enum Proof {
     InLog,
     /// The standby reports it, after it has applied a batch.
     Reported,
-    /// A standby of release 0.5.0 reports no such thing. But it compares the digests before it
-    /// passes this index and internal time, which follow a batch.
-    Passing { index: u64, time_ms: u64 },
-}
-
-impl Proof {
-    fn is_given_by(self, progress: &RegionProgress) -> bool {
-        match self {
-            Proof::InLog => true,
-            Proof::Reported => progress.is_verified,
-            Proof::Passing { index, time_ms } => {
-                progress.index >= index && progress.current_ms >= time_ms
-            }
-        }
-    }
 }
 
 /// Whether a standby is following, and is not the caller that has sent `theirs`.
@@ -189,8 +174,7 @@ fn serves_log(primary: Primary<'_>, core: &EngineState) -> Result<(), Error> {
 }
 
 /// Checks `position` against the log. If that decides nothing, commits a batch whose digest the
-/// standby can compare. One of release 0.5.0 reports its link as up after the first message, so that
-/// message should have a batch.
+/// standby can compare.
 async fn arrange_proof(
     region: &Region,
     primary: Primary<'_>,
@@ -209,14 +193,7 @@ async fn arrange_proof(
     }
 
     primary.commit(region::publish_digest).await?;
-    if !position.digest.is_empty() {
-        return Ok(Proof::Reported);
-    }
-    let passing = primary.with(|core| Proof::Passing {
-        index: core.applied.0,
-        time_ms: region::time_us(core) / 1000,
-    });
-    passing.await
+    Ok(Proof::Reported)
 }
 
 /// Whether any entry after `index` has been purged.
@@ -321,7 +298,7 @@ async fn read_progress(
             return Err(Error::unexpected());
         };
 
-        is_verified = is_verified || proof.is_given_by(&progress);
+        is_verified = is_verified || progress.is_verified;
         if !is_verified {
             continue;
         }

@@ -1,8 +1,8 @@
 //! Decides at a standby whether its data belongs to the source's history, on one connection.
 //!
 //! The source normally finds that in its log (`history`). Otherwise the standby must apply one of
-//! the source's batches, and arrive at that batch's digest. That also covers a source of release
-//! 0.5.0, which checks nothing. Even an idle source commits a batch twice a second.
+//! the source's batches, and arrive at that batch's digest. Even an idle source commits a batch
+//! twice a second.
 //!
 //! Invariant: until a batch has been accepted, the connection advances neither the standby's
 //! position nor its time. Until the check has passed, the link is not reported as up.

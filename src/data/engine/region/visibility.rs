@@ -43,8 +43,6 @@ pub(crate) struct Visibility {
     published_ms: Option<u64>,
     /// The intents that reads see although they are not applied.
     previewed: BTreeSet<Ticket>,
-    /// Shard 0 runs release 0.5.0, which publishes nothing, so no key may be masked.
-    is_disabled: bool,
 }
 
 /// Whether this is a shard of a standby that has had a part in a transaction across shards. Only
@@ -81,7 +79,6 @@ pub fn may_change(state: &EngineState) -> bool {
 /// Starts a step to the cut `due_ms`. Another shard may decide any stored intent in that step.
 pub fn start_step(state: &mut EngineState, due_ms: u64) {
     let visibility = &mut state.region.visibility;
-    visibility.is_disabled = false;
     visibility.target_ms = Some(due_ms);
 
     if visibility.published_ms != Some(due_ms) && is_standby(state) {
@@ -106,7 +103,7 @@ pub(super) fn mask_intents(state: &mut EngineState) {
 
 /// Masks what `batches` are about to change, if that could show a part of a transaction.
 pub(super) fn mask_changes(state: &mut EngineState, batches: &[Batch]) {
-    if batches.is_empty() || state.region.visibility.is_disabled {
+    if batches.is_empty() {
         return;
     }
     transactions::forget_parts(state);
@@ -211,14 +208,6 @@ fn show(state: &mut EngineState, withheld: BTreeSet<Ticket>) {
 pub(super) fn stop(state: &mut EngineState) {
     state.region.visibility = Visibility::default();
     show(state, BTreeSet::new());
-}
-
-/// Shows the data as it is, because shard 0 runs release 0.5.0.
-pub fn disable(state: &mut EngineState) {
-    if !state.region.visibility.is_disabled || is_masking(state) {
-        stop(state);
-        state.region.visibility.is_disabled = true;
-    }
 }
 
 pub(crate) fn end_era(state: &mut EngineState) {

@@ -77,15 +77,7 @@ pub(super) async fn obey(
 ) -> Result<(), Error> {
     match order.kind() {
         Kind::Drain => drain(primary).await,
-        Kind::Release if order.publishes_cuts => apply(region, primary, order.due_ms).await,
-        Kind::Release => {
-            primary.with(visibility::disable).await?;
-            region.shards.due_ms.send_replace(order.due_ms);
-            Ok(())
-        }
-        Kind::HandOver | Kind::GiveWay if !order.publishes_cuts => {
-            primary.with(visibility::disable).await
-        }
+        Kind::Release => apply(region, primary, order.due_ms).await,
         Kind::Publish => {
             let own = region.shards.own();
             let decisions = decode_decisions(&order.decisions);
@@ -142,7 +134,7 @@ pub(super) fn describe(
     // A deposed primary may lack decisions that its successor has applied.
     report.is_behind = visibility::is_behind(core) || !primary.engine().lease_valid();
     report.is_masking = visibility::is_masking(core);
-    if order.kind() == Kind::Release && order.publishes_cuts {
+    if order.kind() == Kind::Release {
         report.decisions = encode_decisions(&core.ks.system).into();
     }
 }
