@@ -40,7 +40,7 @@ pub(crate) fn create(
     let options = options(config)?;
     let clients = Clients::new(config.node_id);
     let direct = Arc::new(GroupDialer(group.clone()));
-    let dialer = Arc::new(forward::Links::new(direct, view.clone()));
+    let dialer = Arc::new(forward::Links::new(direct));
 
     let server = Arc::new(Server {
         freshness: Arc::new(staleness::Freshness::from(env.clock())),

@@ -215,15 +215,9 @@ impl RequeuedRequest {
 }
 
 impl Conn<forward::Framed> {
-    /// Creates the connection for a session that another node forwards to this one. For
-    /// `takes_back`, see [`forward::Preamble::takes_back`].
-    pub(crate) fn forwarded(
-        stream: Stream,
-        server: Arc<Server>,
-        session: Session,
-        takes_back: bool,
-    ) -> Self {
-        let (stream, state_sender) = forward::Framed::new(stream, takes_back);
+    /// Creates the connection for a session that another node forwards to this one.
+    pub(crate) fn forwarded(stream: Stream, server: Arc<Server>, session: Session) -> Self {
+        let (stream, state_sender) = forward::Framed::new(stream);
         let mut conn = Conn::open(stream, server, session);
         conn.state_sender = Some(state_sender);
         conn

@@ -184,8 +184,8 @@ pub struct Preamble {
     pub tracking: Option<Options>,
     /// The forwarding node expects the replies in frames, with updates of the session's state.
     pub framed: bool,
-    /// If the primary steps down, it may return a blocked request to the forwarding node, which
-    /// resumes the request at the next primary.
+    /// Only a primary of release 0.6.0 reads this. Unless it is set, that primary does not return a
+    /// blocked request to the forwarding node when it steps down.
     pub takes_back: bool,
     /// CLIENT REPLY OFF is in effect.
     pub silent: bool,
@@ -458,12 +458,7 @@ pub async fn serve_admin(server: Arc<Server>, stream: Stream, addr: std::net::So
     let mut session = Session::new(client);
     session.login.authenticated = true;
     session.login.is_admin = true;
-    if let Some(stream) = Conn::open(stream, server.clone(), session)
-        .run_until_link()
-        .await
-    {
-        links::serve_channels(server, stream).await;
-    }
+    Conn::open(stream, server, session).run().await;
 }
 
 /// Serves a connection on which another node forwards one session, or a link with many.
@@ -551,10 +546,9 @@ async fn serve_session(
     session.login.is_routed_for_admin = is_for_admin;
     session.standby.answers_for_itself = capabilities.answers_for_itself;
     let framed = preamble.framed;
-    let takes_back = preamble.takes_back;
     session.restore(&server, preamble).await;
     if framed {
-        Conn::<Framed>::forwarded(stream, server, session, takes_back)
+        Conn::<Framed>::forwarded(stream, server, session)
             .run()
             .await;
     } else {

@@ -47,9 +47,6 @@ pub const FORWARD_FRAME_LEN_MAX: usize = 64 * 1024;
 /// Maximum bytes of state that the primary sends for a forwarded session. A session with more,
 /// which takes thousands of subscriptions, does not survive a failover.
 pub const SESSION_STATE_LEN_MAX: usize = 256 * 1024;
-/// Maximum number of concurrent TLS handshakes for sessions that are forwarded to nodes without
-/// support for links. Further sessions wait, because thousands of handshakes would time out.
-pub(crate) const SESSION_HANDSHAKES_MAX: usize = 32;
 /// Maximum number of requests to disconnect a forwarded client that a primary has in progress.
 /// Further requests wait.
 pub(crate) const DISCONNECTS_MAX: usize = 32;

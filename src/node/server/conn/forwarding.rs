@@ -194,10 +194,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
 
     /// Whether a blocked request that was not served can keep waiting at another primary.
     pub(super) fn can_requeue_blocked(&self) -> bool {
-        let takes_back = |state_sender: &forward::StateSender| {
-            state_sender.takes_back && !self.session.is_pinned()
-        };
-        self.state_sender.as_ref().is_none_or(takes_back)
+        self.state_sender.is_none() || !self.session.is_pinned()
     }
 
     /// Hands the session back to the node that forwards it. Always returns false, meaning that the

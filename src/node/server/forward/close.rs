@@ -29,8 +29,7 @@ pub(crate) async fn close<S: AsyncRead + AsyncWrite + Unpin>(stream: &mut S) -> 
 }
 
 /// A message that the primary sends instead of a preamble, to make the forwarding node disconnect a
-/// client. An older node parses it as the preamble of an unauthenticated session, which closes at
-/// once.
+/// client.
 #[derive(Serialize, Deserialize)]
 pub(super) struct Disconnect {
     /// The client's id.

@@ -85,8 +85,6 @@ pub struct StateSender {
     last: Option<SessionState>,
     /// The version of the session's subscriptions at the last report.
     subscriptions_version: u64,
-    /// The forwarding node can take back a blocked request.
-    pub takes_back: bool,
 }
 
 impl StateSender {
@@ -170,11 +168,8 @@ pub struct Framed {
 }
 
 impl Framed {
-    pub fn new(inner: Stream, takes_back: bool) -> (Framed, StateSender) {
-        let state_sender = StateSender {
-            takes_back,
-            ..StateSender::default()
-        };
+    pub fn new(inner: Stream) -> (Framed, StateSender) {
+        let state_sender = StateSender::default();
         let out = state_sender.out.clone();
         (Framed { inner, out }, state_sender)
     }
@@ -272,11 +267,6 @@ pub(super) struct FrameReader<R> {
     read_len: ReadLen,
     /// The bytes that remain of the current data frame.
     data_left: usize,
-    /// Nothing was read yet.
-    at_start: bool,
-    /// The other node is an older version that sends unframed replies. The first byte shows this,
-    /// because no reply starts with a frame type.
-    is_unframed: bool,
 }
 
 impl<R: AsyncRead + Unpin> FrameReader<R> {
@@ -286,8 +276,6 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
             buffer: BytesMut::new(),
             read_len: ReadLen::default(),
             data_left: 0,
-            at_start: true,
-            is_unframed: false,
         }
     }
 
@@ -309,15 +297,6 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
     }
 
     fn parse(&mut self) -> std::io::Result<Option<Frame>> {
-        if self.at_start && !self.buffer.is_empty() {
-            self.at_start = false;
-            self.is_unframed = self.buffer[0] > BACK;
-        }
-        if self.is_unframed {
-            let all = self.buffer.split().freeze();
-            return Ok((!all.is_empty()).then_some(Frame::Data(all)));
-        }
-
         if self.data_left == 0 {
             if self.buffer.len() < HEADER_LEN {
                 return Ok(None);

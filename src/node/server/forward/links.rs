@@ -2,8 +2,7 @@
 //! sessions to a new primary takes no TLS handshakes.
 //!
 //! Each client thread has one link to each node that it forwards to, and one client thread of that
-//! node serves all of the link's sessions. A node of release 0.3 or earlier knows no links, and
-//! gets one connection per session.
+//! node serves all of the link's sessions.
 //!
 //! Invariant: a channel carries exactly the bytes that a session's own connection would.
 
@@ -11,12 +10,10 @@ use std::collections::HashMap;
 use std::io;
 use std::sync::Arc;
 use std::thread::{self, ThreadId};
-use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::sync::{Semaphore, watch};
-use tokio::time::Instant;
+use tokio::sync::watch;
 
 use pontoon_common::memory::pressure;
 use pontoon_net::link::{self, Link};
@@ -24,25 +21,19 @@ use pontoon_net::socket::{Account, Registration};
 use pontoon_net::transport::{BoxFuture, Stream};
 
 use super::Dial;
+use crate::Server;
 use crate::clients::footprint::CONNECTION_BYTES;
-use crate::limits::{PRIMARY_CONNECT_TIMEOUT, SESSION_HANDSHAKES_MAX};
-use crate::{ClusterView, Server};
+use crate::limits::PRIMARY_CONNECT_TIMEOUT;
 
-/// The first message of a link. An older node reads it as a request to disconnect a client that
-/// does not exist, or as the preamble of a session, and answers at once in either case.
+/// The first message of a link. The receiver compares it byte for byte.
 pub(super) const GREETING: &[u8] = br#"{"link":1,"disconnect":0,"addr":"","framed":true}"#;
 /// The answer to [`GREETING`]. It is neither a frame type nor the start of a RESP reply.
 const WELCOME: u8 = b'L';
-/// How long a node that did not accept a link is not asked again. It may only have been stopping.
-const REFUSAL_TTL: Duration = Duration::from_secs(10);
 
 /// A [`Dial`] that opens channels on links, where another opens connections.
 pub struct Links {
     direct: Arc<dyn Dial>,
-    view: watch::Receiver<ClusterView>,
     routes: Mutex<HashMap<(ThreadId, u64), watch::Receiver<Route>>>,
-    /// Limits the handshakes with older nodes.
-    handshakes: Semaphore,
 }
 
 /// How a thread reaches another node.
@@ -50,18 +41,14 @@ pub struct Links {
 enum Route {
     Connecting,
     Link(Arc<Link>),
-    /// The node did not accept a link at this time, in this Raft term. It cannot be upgraded and
-    /// become the primary again within a term.
-    Direct(Instant, u64),
     Failed(Arc<io::Error>),
 }
 
 impl Route {
-    fn is_current(&self, term: u64) -> bool {
+    fn is_current(&self) -> bool {
         match self {
             Route::Connecting => true,
             Route::Link(link) => !link.is_broken(),
-            Route::Direct(at, in_term) => *in_term == term && at.elapsed() < REFUSAL_TTL,
             Route::Failed(_) => false,
         }
     }
@@ -69,26 +56,23 @@ impl Route {
 
 impl Links {
     /// `direct` opens the connections to other nodes.
-    pub fn new(direct: Arc<dyn Dial>, view: watch::Receiver<ClusterView>) -> Links {
+    pub fn new(direct: Arc<dyn Dial>) -> Links {
         Links {
             direct,
-            view,
             routes: Mutex::default(),
-            handshakes: Semaphore::new(SESSION_HANDSHAKES_MAX),
         }
     }
 
     /// Returns this thread's route to `node`, and starts to connect if there is none. All sessions
     /// that ask meanwhile share that attempt.
     fn route_to(&self, node: u64) -> watch::Receiver<Route> {
-        let term = self.view.borrow().term;
         let mut routes = self.routes.lock();
-        routes.retain(|_, route| route.borrow().is_current(term));
+        routes.retain(|_, route| route.borrow().is_current());
 
         let route = routes.entry((thread::current().id(), node));
         let route = route.or_insert_with(|| {
             let (sender, route) = watch::channel(Route::Connecting);
-            tokio::spawn(run_link(self.direct.clone(), node, term, sender));
+            tokio::spawn(run_link(self.direct.clone(), node, sender));
             route
         });
         route.clone()
@@ -102,10 +86,7 @@ impl Links {
         match route {
             Route::Link(link) => Ok(Box::new(link.open().await?)),
             Route::Failed(error) => Err(io::Error::new(error.kind(), error)),
-            Route::Direct(..) | Route::Connecting => {
-                let _permit = self.handshakes.acquire().await;
-                self.direct.dial(node).await
-            }
+            Route::Connecting => Err(io::ErrorKind::NotConnected.into()),
         }
     }
 }
@@ -121,12 +102,11 @@ impl Dial for Links {
 }
 
 /// Connects to `node`, publishes the outcome as the `route`, and runs the link until it closes.
-async fn run_link(direct: Arc<dyn Dial>, node: u64, term: u64, route: watch::Sender<Route>) {
+async fn run_link(direct: Arc<dyn Dial>, node: u64, route: watch::Sender<Route>) {
     let sockets = Registration::open();
     let connecting = sockets.scope(connect(&*direct, node));
     let stream = match connecting.await {
-        Ok(Some(stream)) => stream,
-        Ok(None) => return drop(route.send(Route::Direct(Instant::now(), term))),
+        Ok(stream) => stream,
         Err(error) => return drop(route.send(Route::Failed(Arc::new(error)))),
     };
 
@@ -140,8 +120,8 @@ async fn run_link(direct: Arc<dyn Dial>, node: u64, term: u64, route: watch::Sen
     }
 }
 
-/// Opens a connection for a link. Returns `None` if the node does not accept one.
-async fn connect(direct: &dyn Dial, node: u64) -> io::Result<Option<Stream>> {
+/// Opens a connection for a link.
+async fn connect(direct: &dyn Dial, node: u64) -> io::Result<Stream> {
     Account::mark_current_as_shared();
     let mut stream = direct.dial(node).await?;
 
@@ -150,8 +130,10 @@ async fn connect(direct: &dyn Dial, node: u64) -> io::Result<Option<Stream>> {
         stream.flush().await?;
         stream.read_u8().await
     };
-    let answer = tokio::time::timeout(PRIMARY_CONNECT_TIMEOUT, greet).await?;
-    Ok(matches!(answer, Ok(WELCOME)).then_some(stream))
+    match tokio::time::timeout(PRIMARY_CONNECT_TIMEOUT, greet).await?? {
+        WELCOME => Ok(stream),
+        _ => Err(io::Error::other("the node did not accept a link")),
+    }
 }
 
 /// Serves a link whose greeting has been read.

@@ -222,7 +222,7 @@ fn oversized_input_prevents_failover_only_while_unanswered() {
 #[tokio::test]
 async fn state_updates_are_ordered_with_the_replies() {
     let (near, far) = tokio::io::duplex(1 << 20);
-    let (mut stream, mut state_sender) = Framed::new(Box::new(near), true);
+    let (mut stream, mut state_sender) = Framed::new(Box::new(near));
     let mut frames = FrameReader::new(far);
     let mut session = session();
 
@@ -260,25 +260,6 @@ async fn state_updates_are_ordered_with_the_replies() {
     assert_eq!((last.consumed, last.blocked, last.stays), (40, true, false));
     assert_eq!((last.session.db, last.session.resp3), (3, true));
     assert_eq!(last.session.names[0], ["c"]);
-}
-
-#[tokio::test]
-async fn unframed_replies_and_preambles_of_an_older_node_are_accepted() {
-    let (mut near, far) = tokio::io::duplex(64);
-    near.write_all(b"+PONG\r\n").await.unwrap();
-    drop(near);
-
-    let mut frames = FrameReader::new(far);
-    let Some(Frame::Data(data)) = frames.next().await.unwrap() else {
-        panic!("no data");
-    };
-    assert_eq!(&data[..], b"+PONG\r\n");
-    assert_eq!(frames.next().await.unwrap(), None);
-
-    let old_json = br#"{"id":1,"addr":"a:1","laddr":"","authenticated":true,"user":[],"db":2,"resp3":false,"readonly":false,
-        "name":"","lib_name":"","lib_ver":"","no_touch":false,"watching":false,"multi":false,"tracking":null}"#;
-    let preamble: Preamble = serde_json::from_slice(old_json).unwrap();
-    assert!(!preamble.framed && preamble.db == 2);
 }
 
 #[tokio::test]

@@ -408,29 +408,6 @@ fn a_read_blocked_after_an_undone_entry_gets_an_error() {
 }
 
 #[test]
-fn a_blocked_client_of_an_older_node_gets_an_error_at_a_failover() {
-    run(async {
-        let (network, nodes) = three_nodes();
-        let mut stream = network.dial(1).await.unwrap();
-        let old_preamble = forward::Preamble {
-            authenticated: true,
-            user: "default".into(),
-            framed: true,
-            ..forward::Preamble::default()
-        };
-        stream.write_all(&old_preamble.encode()).await.unwrap();
-        stream.write_all(b"BLPOP k 0\r\n").await.unwrap();
-        wait_for_blocked(&nodes[0], 1).await;
-
-        switch_over(&nodes);
-        let mut received = Vec::new();
-        while !String::from_utf8_lossy(&received).contains("-UNBLOCKED") {
-            assert_ne!(stream.read_buf(&mut received).await.unwrap(), 0);
-        }
-    });
-}
-
-#[test]
 fn a_subscriber_is_resumed_only_if_its_user_exists() {
     run(async {
         let (network, nodes) = three_nodes();
@@ -589,8 +566,7 @@ fn without_a_new_primary_only_a_new_session_gets_an_error() {
 
 /// Makes node 3 forward its sessions over links.
 fn linked_standby(direct: Arc<dyn Dial>) -> TestNode {
-    let view = tokio::sync::watch::channel(Default::default()).1;
-    TestNode::member(3, Arc::new(forward::Links::new(direct, view)))
+    TestNode::member(3, Arc::new(forward::Links::new(direct)))
 }
 
 #[test]
@@ -618,13 +594,13 @@ fn all_sessions_share_one_link_to_each_primary() {
     });
 }
 
-/// A node of release 0.3, which takes a link's greeting for a request to disconnect a client.
-struct OlderNode {
+/// Closes the first connection, as a node that is stopping does.
+struct ClosesOnce {
     network: Arc<Network>,
     greetings: AtomicUsize,
 }
 
-impl Dial for OlderNode {
+impl Dial for ClosesOnce {
     fn dial(&self, node: u64) -> BoxFuture<'_, std::io::Result<Stream>> {
         Box::pin(async move {
             if self.greetings.swap(1, Relaxed) == 0 {
@@ -640,17 +616,19 @@ impl Dial for OlderNode {
 }
 
 #[test]
-fn an_older_primary_gets_one_connection_per_session() {
+fn a_link_that_was_refused_is_opened_again() {
     run(async {
         let (network, _nodes) = three_nodes();
-        let standby = linked_standby(Arc::new(OlderNode {
+        let standby = linked_standby(Arc::new(ClosesOnce {
             network: network.clone(),
             greetings: AtomicUsize::new(0),
         }));
 
-        for (count, mut client) in (1..).zip([&standby; 3].map(TestNode::client)) {
-            assert_eq!(ask(&mut client, "INCR k").await, format!(":{count}"));
+        let relay = &standby.server.relay;
+        assert!(relay.dial(1).await.is_err());
+        for _ in 0..3 {
+            assert!(relay.dial(1).await.is_ok());
         }
-        assert_eq!(network.connections.load(Relaxed), 3);
+        assert_eq!(network.connections.load(Relaxed), 1);
     });
 }
