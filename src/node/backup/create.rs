@@ -39,13 +39,7 @@ fn node_error(status: tonic::Status) -> Error {
 /// Converts the gRPC error of a request for log entries. Returns [`Error::LogPurged`] if the node
 /// no longer has the entries.
 fn entries_refused(status: tonic::Status) -> Error {
-    let is_purged = match status.code() {
-        tonic::Code::OutOfRange => true,
-        // Release 0.1.0 has no separate status code for a purged log, so match its message.
-        tonic::Code::FailedPrecondition => status.message().ends_with("take a new base"),
-        _ => false,
-    };
-    if is_purged {
+    if status.code() == tonic::Code::OutOfRange {
         Error::LogPurged(status.message().to_string())
     } else {
         node_error(status)
@@ -227,7 +221,6 @@ async fn report_archived(repository: &Repository, mut client: Client) {
         Ok::<_, Error>(())
     };
     if let Err(error) = report.await {
-        // This error is expected from nodes of older releases, which lack the `Archived` RPC.
         tracing::debug!("cannot report the archived log position to the node: {error}");
     }
 }
@@ -423,14 +416,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_purged_log_is_recognized_from_current_and_older_nodes() {
-        let older = "the log begins at 9 and 2 was asked for: take a new base";
-        for status in [
-            Status::out_of_range("any text"),
-            Status::failed_precondition(older),
-        ] {
-            assert!(matches!(entries_refused(status), Error::LogPurged(_)));
-        }
+    fn a_purged_log_is_recognized_by_its_status_code() {
+        let purged = Status::out_of_range("any text");
+        assert!(matches!(entries_refused(purged), Error::LogPurged(_)));
+
         let other = Status::failed_precondition("this node is a witness");
         assert!(matches!(entries_refused(other), Error::Node(_)));
     }

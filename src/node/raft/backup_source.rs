@@ -228,8 +228,6 @@ pub(crate) async fn stream_entries(
     let log = group.log.clone();
     let first = log.first_index().unwrap_or(0);
     if from < first || from == 0 {
-        // Keep the words "take a new base" in the message: 0.1.0 consoles match that text instead
-        // of the status code.
         return Err(Status::out_of_range(format!(
             "log entry {from} was purged (the log starts at {first}); take a new base backup"
         )));

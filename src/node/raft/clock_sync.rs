@@ -12,15 +12,15 @@ use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use openraft::rt::WatchReceiver as _;
 use tokio::time::Instant;
-use tonic::{Code, Request, Response, Status};
+use tonic::{Request, Response, Status};
 
 use pontoon_engine::Engine;
 use pontoon_engine::clock::{ClusterClock, SKEW_MAX_MS, Sample, WallClocks, WallReading};
 use pontoon_proto::clocks_client::ClocksClient;
 use pontoon_proto::clocks_server::Clocks;
-use pontoon_proto::{ClockReply, ClockRequest, ExtentReply};
+use pontoon_proto::{ClockReply, ClockRequest};
 
-use super::extent::{EXTENT_TIMEOUT, fetch_extent};
+use super::extent::EXTENT_TIMEOUT;
 use super::group::Group;
 use super::peers::Lane;
 use super::types::NodeId;
@@ -32,8 +32,6 @@ const REMAINING_VOTERS_TIMEOUT: Duration = Duration::from_millis(200);
 /// that answered disagree.
 const TIE_BREAK_TIMEOUT: Duration = Duration::from_secs(2);
 const TIE_BREAK_RETRY_DELAY: Duration = Duration::from_millis(100);
-/// The error that is assumed for the estimate of a standby that runs release 0.3.0 or earlier.
-const EARLIER_RELEASE_ERROR_US: u64 = 1_000_000;
 
 /// The gRPC service that answers polls.
 pub(super) struct ClockService(pub Arc<Engine>);
@@ -53,17 +51,6 @@ impl Clocks for ClockService {
             reply.primary = sample.is_primary;
         }
         Ok(Response::new(reply))
-    }
-}
-
-/// Converts the answer of a release that has no `Clocks` service, and no offset either.
-fn reply_from_extent(extent: ExtentReply) -> ClockReply {
-    ClockReply {
-        wall_us: extent.wall_ms.saturating_mul(1000),
-        time_us: extent.service_ms.saturating_mul(1000),
-        error_us: u64::from(!extent.leads) * EARLIER_RELEASE_ERROR_US,
-        offset_ms: 0,
-        primary: extent.leads,
     }
 }
 
@@ -178,13 +165,7 @@ impl Group {
     async fn read_clock(&self, id: NodeId, addr: &str) -> Option<WallReading> {
         let mut client = ClocksClient::new(self.peers.channel(id, addr, Lane::Heartbeat));
         let sent_us = self.clock.boottime_us();
-        let reply = match client.read(ClockRequest {}).await {
-            Ok(reply) => reply.into_inner(),
-            Err(status) if status.code() == Code::Unimplemented => {
-                reply_from_extent(fetch_extent(&self.peers, id, addr).await?)
-            }
-            Err(_) => return None,
-        };
+        let reply = client.read(ClockRequest {}).await.ok()?.into_inner();
 
         if reply.time_us != 0 && !pontoon_common::fault_injection::is("time-by-own-clock") {
             let sample = Sample {
@@ -199,11 +180,7 @@ impl Group {
         let boot_us = self.clock.boottime_us();
         Some(WallReading {
             node: id,
-            // The earliest builds do not report their wall clock, so use this node's in its place.
-            wall_us: match reply.wall_us {
-                0 => self.clock.wall_us(),
-                wall_us => wall_us,
-            },
+            wall_us: reply.wall_us,
             boot_us,
             delay_us: boot_us.saturating_sub(sent_us),
         })

@@ -1,5 +1,5 @@
-//! The `Extent` request, with which one node asks another for its log position, role, cluster time
-//! and supported cluster version.
+//! The `Extent` request, with which one node asks another for its log position, role and supported
+//! cluster version.
 //!
 //! Invariant: the reply does not need the engine's lock, so the request also serves as a probe.
 
@@ -8,7 +8,6 @@ use std::time::Duration;
 use openraft::ServerState;
 use openraft::rt::WatchReceiver as _;
 
-use pontoon_engine::clock;
 use pontoon_keyspace::mutation::version;
 use pontoon_proto::{ExtentReply, ExtentRequest};
 
@@ -43,8 +42,8 @@ pub(super) async fn request_extent(
 }
 
 impl Group {
-    /// Builds the reply to an `Extent` request from node `caller`: this node's log position, role,
-    /// cluster time and supported cluster version.
+    /// Builds the reply to an `Extent` request from node `caller`: this node's log position, role
+    /// and supported cluster version.
     pub fn extent(&self, caller: NodeId) -> ExtentReply {
         let metrics = self.raft.metrics();
         let m = metrics.borrow_watched().clone();
@@ -53,10 +52,6 @@ impl Group {
             .as_ref()
             .and_then(|r| r.get(&caller)?.as_ref().map(|l| l.index));
         let first = self.log.first_index();
-
-        let wall_us = self.clock.wall_us();
-        let anchor = *self.engine.course.lock();
-        let service_ms = clock::estimate_ms(&anchor, self.clock.boottime_us()).unwrap_or(0);
 
         ExtentReply {
             durable: self.store.durable().map_or(0, |p| p.index),
@@ -67,8 +62,6 @@ impl Group {
             voter: m.membership_config.voter_ids().any(|id| id == caller),
             blank: self.is_blank(),
             admitted: !self.gate.awaits_admission(),
-            service_ms,
-            wall_ms: wall_us / 1000,
             vocabulary: version::supported(),
         }
     }

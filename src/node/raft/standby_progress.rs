@@ -4,8 +4,7 @@
 //! The primary asks each standby in a request of its own, so replication never waits for an answer.
 //! It asks at once when a WAIT command needs an index, and otherwise a few times a second.
 //!
-//! Invariant: a standby's recorded index is one that it has applied. The exception is a standby of
-//! release 0.3.0 or earlier, which has no such service and is assumed to have applied every commit.
+//! Invariant: a standby's recorded index is one that it has applied.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -16,7 +15,7 @@ use futures_util::stream::FuturesUnordered;
 use openraft::rt::WatchReceiver as _;
 use tokio::sync::watch;
 use tokio::time::{MissedTickBehavior, timeout};
-use tonic::{Code, Request, Response, Status};
+use tonic::{Request, Response, Status};
 
 use pontoon_engine::indexes;
 use pontoon_proto::standby_progress_client::StandbyProgressClient;
@@ -171,7 +170,6 @@ impl Group {
 
     /// Returns a standby's id and its applied index, if possible once that is at least `index`.
     async fn request_report(&self, standby: Standby, index: u64) -> (NodeId, Option<u64>) {
-        let committed = self.applied_index().max(index);
         let peers = &self.peers;
         let channel = peers.channel(standby.id, &standby.peer_addr, Lane::Heartbeat);
         let mut client = StandbyProgressClient::new(channel);
@@ -179,7 +177,6 @@ impl Group {
         let request = client.await_applied(AppliedIndex { index });
         let report = match timeout(REQUEST_TIMEOUT, request).await {
             Ok(Ok(reply)) => Some(reply.into_inner().index),
-            Ok(Err(status)) if status.code() == Code::Unimplemented => Some(committed),
             _ => None,
         };
         if report < Some(index) {
