@@ -297,39 +297,6 @@ async fn status_changes_and_restarts_are_observed() {
 }
 
 #[tokio::test]
-async fn a_refused_gateway_falls_back_to_the_admin_certificate() {
-    let cluster = Cluster::new();
-    let one = cluster
-        .node(1, "127.0.0.1:0", status(1, "primary", 1))
-        .await;
-    let nodes = BTreeMap::from([(1, address(&one))]);
-    let gateway_credentials = |authority: &Authority| {
-        let issued = authority.issue_gateway(CLUSTER).unwrap();
-        issued.write(cluster.dir.path(), "gateway").unwrap();
-        cluster.credentials("gateway")
-    };
-
-    // A certificate from another CA fails the handshake, as any gateway certificate does at a node
-    // of an earlier release.
-    let other = Authority::create(&cluster.dir.path().join("other"), "other").unwrap();
-    let operator = Some(cluster.files("admin"));
-    let watch = Watcher::for_gateway(gateway_credentials(&other), operator, nodes.clone());
-    let mut view = watch.view();
-    wait_until(&mut view, "node 1 serves", |v| primary(v) == Some(1)).await;
-    drop(watch);
-
-    // If the gateway's certificate is accepted, the admin certificate is never read.
-    let missing_files = Some(cluster.files("nowhere"));
-    let watch = Watcher::for_gateway(
-        gateway_credentials(&cluster.authority),
-        missing_files,
-        nodes,
-    );
-    let mut view = watch.view();
-    wait_until(&mut view, "node 1 serves", |v| primary(v) == Some(1)).await;
-}
-
-#[tokio::test]
 async fn members_that_the_primary_names_are_followed_and_others_are_not() {
     let cluster = Cluster::new();
     let one = cluster

@@ -4,11 +4,9 @@
 //! Each node has one task, which reconnects at a limited rate for as long as the watcher exists.
 //! Only state changes are logged. The watcher starts with the given nodes and, once it knows a
 //! primary, follows the members that the primary lists.
-//!
-//! A gateway uses its own certificate. It falls back to an admin certificate for nodes of earlier
-//! releases, which do not accept gateway certificates.
 
 use std::collections::{BTreeMap, HashMap};
+use std::io;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -17,7 +15,7 @@ use tokio::task::JoinHandle;
 use tonic::Streaming;
 
 use pontoon_net::tls::files;
-use pontoon_net::tls::peer::{ALPN_GRPC, Credentials, Files};
+use pontoon_net::tls::peer::{ALPN_GRPC, Credentials};
 use pontoon_proto::{Empty, StatusReply};
 
 use super::grpc;
@@ -42,14 +40,6 @@ enum Report {
     Disconnected(u64, Address),
 }
 
-/// The certificates with which the watcher connects to nodes.
-#[derive(Clone)]
-struct Identities {
-    own: Arc<Credentials>,
-    /// The admin certificate, which is read only when a node refuses `own`.
-    operator: Option<Files>,
-}
-
 /// Watches the status of all nodes. Dropping it stops its tasks.
 pub struct Watcher {
     view: watch::Receiver<Topology>,
@@ -65,27 +55,8 @@ impl Watcher {
         nodes: BTreeMap<u64, Address>,
         fixed: bool,
     ) -> Watcher {
-        let identities = Identities {
-            own: credentials,
-            operator: None,
-        };
-        Watcher::spawn(identities, nodes, fixed)
-    }
-
-    /// Starts watching for a gateway. If a node refuses the gateway's certificate, the watcher
-    /// falls back to the admin certificate in `operator`.
-    #[must_use]
-    pub fn for_gateway(
-        own: Arc<Credentials>,
-        operator: Option<Files>,
-        nodes: BTreeMap<u64, Address>,
-    ) -> Watcher {
-        Watcher::spawn(Identities { own, operator }, nodes, false)
-    }
-
-    fn spawn(identities: Identities, nodes: BTreeMap<u64, Address>, fixed: bool) -> Watcher {
         // The watcher can outlive its certificate, so reload the files when they are renewed.
-        files::watch(&identities.own, files::POLL_EVERY);
+        files::watch(&credentials, files::POLL_EVERY);
 
         let mut initial = Topology::default();
         for (id, address) in &nodes {
@@ -94,7 +65,7 @@ impl Watcher {
                 .insert(*id, ObservedNode::new(address.clone()));
         }
         let (sender, view) = watch::channel(initial);
-        let task = tokio::spawn(track_topology(identities, nodes, fixed, sender));
+        let task = tokio::spawn(track_topology(credentials, nodes, fixed, sender));
         Watcher { view, task }
     }
 
@@ -146,14 +117,20 @@ impl Drop for Tasks {
 }
 
 async fn track_topology(
-    identities: Identities,
+    credentials: Arc<Credentials>,
     seeds: BTreeMap<u64, Address>,
     fixed: bool,
     sender: watch::Sender<Topology>,
 ) {
     let (reports, mut inbox) = mpsc::channel(limits::MEMBERS_MAX);
-    let spawn =
-        |id, address| tokio::spawn(watch_node(identities.clone(), id, address, reports.clone()));
+    let spawn = |id, address| {
+        tokio::spawn(watch_node(
+            credentials.clone(),
+            id,
+            address,
+            reports.clone(),
+        ))
+    };
     let mut tasks = Tasks::default();
     tasks.set(&seeds, spawn);
 
@@ -256,7 +233,7 @@ async fn track_topology(
 
 /// Watches one node, reconnecting until the watcher stops.
 async fn watch_node(
-    identities: Identities,
+    credentials: Arc<Credentials>,
     id: u64,
     address: Address,
     reports: mpsc::Sender<Report>,
@@ -266,7 +243,7 @@ async fn watch_node(
         let mut got_status = false;
         let was_unreachable = silent_since.is_none();
         let reason = read_statuses(
-            &identities,
+            &credentials,
             id,
             &address,
             &reports,
@@ -296,40 +273,17 @@ async fn watch_node(
 
 /// Reads one status stream until it ends, and returns the reason.
 async fn read_statuses(
-    identities: &Identities,
+    credentials: &Arc<Credentials>,
     id: u64,
     address: &Address,
     reports: &mpsc::Sender<Report>,
     was_unreachable: bool,
     got_status: &mut bool,
 ) -> String {
-    let mut subscription = subscribe(&identities.own, id, address).await;
-    let is_refused = subscription.as_ref().is_err_and(|failed| failed.refused);
-    if is_refused && let Some(files) = &identities.operator {
-        let operator = match Credentials::open(identities.own.cluster(), files.clone()) {
-            Ok(operator) => operator,
-            Err(e) => {
-                return format!(
-                    "the node rejected the gateway certificate, and the admin certificate is \
-                     unusable: {e}"
-                );
-            }
-        };
-
-        subscription = subscribe(&operator, id, address).await;
-        if subscription.is_ok() {
-            tracing::warn!(
-                node = id,
-                "node rejected the gateway certificate, as earlier releases do; using the admin \
-                 certificate"
-            );
-        }
-    }
-
     // The client must live as long as its stream.
-    let (_client, mut replies) = match subscription {
+    let (_client, mut replies) = match subscribe(credentials, id, address).await {
         Ok(subscription) => subscription,
-        Err(failed) => return failed.reason,
+        Err(error) => return error.to_string(),
     };
     loop {
         // Wait twice the reachability timeout, so that a briefly paused node keeps its stream.
@@ -358,30 +312,21 @@ async fn read_statuses(
     }
 }
 
-/// Why a status stream could not be opened.
-struct SubscribeError {
-    reason: String,
-    /// Whether the failure came after the TLS handshake and was not a timeout. In TLS 1.3, this is
-    /// how a client learns that the node rejected its certificate.
-    refused: bool,
-}
-
 /// Opens a node's status stream.
 async fn subscribe(
     credentials: &Arc<Credentials>,
     id: u64,
     address: &Address,
-) -> Result<(grpc::Client, Streaming<StatusReply>), SubscribeError> {
-    let failed = |reason: String, refused: bool| SubscribeError { reason, refused };
+) -> io::Result<(grpc::Client, Streaming<StatusReply>)> {
     let addr = &address.peer;
     let stream = grpc::open_stream(credentials, addr, Some(id), ALPN_GRPC, CONNECT_TIMEOUT).await;
-    let stream = stream.map_err(|e| failed(e.reason, false))?;
+    let stream = stream.map_err(|e| io::Error::other(e.reason))?;
     let client = grpc::client(stream, addr).await;
-    let mut client = client.map_err(|e| failed(e.reason, true))?;
+    let mut client = client.map_err(|e| io::Error::other(e.reason))?;
 
     match tokio::time::timeout(CONNECT_TIMEOUT, client.watch(Empty {})).await {
         Ok(Ok(reply)) => Ok((client, reply.into_inner())),
-        Ok(Err(status)) => Err(failed(status.message().to_string(), true)),
-        Err(_) => Err(failed("status request timed out".to_string(), false)),
+        Ok(Err(status)) => Err(io::Error::other(status.message())),
+        Err(_) => Err(io::Error::other("status request timed out")),
     }
 }

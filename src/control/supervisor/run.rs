@@ -280,10 +280,6 @@ fn process_specs(cluster_dir: &ClusterDir, count: usize) -> Vec<ProcessSpec> {
             format!("--ca={}", path("ca.pem")),
             format!("--cert={}", path("gateway.pem")),
             format!("--key={}", path("gateway.key")),
-            // Also pass the admin certificate, for older nodes that do not accept the gateway's
-            // own.
-            format!("--operator-cert={}", path("admin.pem")),
-            format!("--operator-key={}", path("admin.key")),
             format!("--proxy-key={}", path(cluster_dir::PROXY_KEY)),
             format!("--log-file={}", log.display()),
         ];

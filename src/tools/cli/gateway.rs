@@ -54,12 +54,12 @@ pub(super) struct Args {
     /// Private key of that certificate (PEM)
     #[arg(long, value_name = "FILE", env = "PONTOON_ADMIN_KEY")]
     key: PathBuf,
-    /// Admin certificate (PEM), for nodes of older releases that reject a gateway certificate
-    #[arg(long, value_name = "FILE", requires = "operator_key")]
-    operator_cert: Option<PathBuf>,
-    /// Private key of that certificate (PEM)
-    #[arg(long, value_name = "FILE", requires = "operator_cert")]
-    operator_key: Option<PathBuf>,
+    /// Ignored; a supervisor of release 0.6.0 passes it
+    #[arg(long = "operator-cert", value_name = "FILE")]
+    _operator_cert: Option<PathBuf>,
+    /// Ignored; a supervisor of release 0.6.0 passes it
+    #[arg(long = "operator-key", value_name = "FILE")]
+    _operator_key: Option<PathBuf>,
     /// How long a new connection waits for a primary, in milliseconds
     #[arg(long, value_name = "MS", value_parser = input::milliseconds, default_value_t = 5000)]
     wait_ms: u64,
@@ -142,24 +142,20 @@ impl Args {
         }
 
         check::certificate(&self.ca).context("--ca")?;
-        let operator = self.operator_cert.as_ref().zip(self.operator_key.as_ref());
-        let mut warnings = Vec::new();
-        for (prefix, files) in [("", Some((&self.cert, &self.key))), ("operator-", operator)] {
-            let Some((cert, key)) = files else { continue };
-            let flag = format!("--{prefix}cert");
-            check::certificate(cert).context(flag.clone())?;
-            let cert = cert.clone();
-            let key = key.clone();
-            let pair = Pair { cert, key };
-            check::pair(&pair).context(format!("--{prefix}key"))?;
-            check::peer_issuer(&pair.cert, &self.ca).context(flag.clone())?;
+        check::certificate(&self.cert).context("--cert")?;
+        let pair = Pair {
+            cert: self.cert.clone(),
+            key: self.key.clone(),
+        };
+        check::pair(&pair).context("--key")?;
+        check::peer_issuer(&pair.cert, &self.ca).context("--cert")?;
 
-            // An expired certificate fails --check, but is only a warning at startup, because the
-            // gateway reloads the certificate once it is renewed.
-            match check::validity(&pair.cert).context(flag) {
-                Err(error) if !self.check => warnings.push(format!("{error:#}")),
-                checked => checked?,
-            }
+        // An expired certificate fails --check, but is only a warning at startup, because the
+        // gateway reloads the certificate once it is renewed.
+        let mut warnings = Vec::new();
+        match check::validity(&pair.cert).context("--cert") {
+            Err(error) if !self.check => warnings.push(format!("{error:#}")),
+            checked => checked?,
         }
         Ok(warnings)
     }
@@ -171,12 +167,14 @@ pub(super) fn run(args: Args) -> anyhow::Result<ExitStatus> {
     let cluster_id = input::trim(&args.cluster_id).to_ascii_lowercase();
     let proxy_key = args.proxy_key.as_deref().map(Key::read);
     let proxy_key = proxy_key.transpose().context("--proxy-key")?;
-    let files = |cert, key| Files {
+    let files = Files {
         ca: args.ca.clone(),
-        pair: Pair { cert, key },
+        pair: Pair {
+            cert: args.cert,
+            key: args.key,
+        },
     };
-    let credentials = Credentials::open(&cluster_id, files(args.cert, args.key))
-        .context("--cert and --cluster-id")?;
+    let credentials = Credentials::open(&cluster_id, files).context("--cert and --cluster-id")?;
 
     if args.check {
         // This validates PONTOON_LOG.
@@ -191,8 +189,6 @@ pub(super) fn run(args: Args) -> anyhow::Result<ExitStatus> {
         tracing::warn!("{warning}");
     }
 
-    let operator = args.operator_cert.zip(args.operator_key);
-    let operator = operator.map(|(cert, key)| files(cert, key));
     let options = Options {
         listen: args.listen,
         wait: Duration::from_millis(args.wait_ms),
@@ -210,7 +206,7 @@ pub(super) fn run(args: Args) -> anyhow::Result<ExitStatus> {
         .enable_all()
         .build()?;
     runtime.block_on(async {
-        let watch = Watcher::for_gateway(credentials, operator, nodes);
+        let watch = Watcher::start(credentials, nodes, false);
         let mut gateway = Gateway::start_with_replica(options, args.replica_listen, watch.view())
             .context("cannot start the gateway")?;
         join_shards(
