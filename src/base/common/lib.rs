@@ -23,6 +23,7 @@ pub mod per_thread;
 pub mod prefetch;
 pub mod preflight;
 pub mod printable;
+pub mod release;
 pub mod rlimit;
 pub mod secret;
 pub mod suggest;

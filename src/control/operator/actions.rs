@@ -13,6 +13,7 @@ use serde_json::json;
 use pontoon_admin_client::grpc;
 use pontoon_admin_client::topology::statuses;
 use pontoon_backup::schedule::has_last_copy;
+use pontoon_common::release::{self, SkippedRelease};
 use pontoon_control::model::DesiredState;
 use pontoon_control::planner::{self, Action, NodeStatus, ServiceSpec};
 use pontoon_kube::launch::Origin;
@@ -127,6 +128,10 @@ impl Pass<'_> {
             return Ok(());
         }
 
+        if matches!(action, Action::Restart(_) | Action::AddNode { .. }) && self.refuse_upgrade() {
+            return Ok(());
+        }
+
         self.doing = Some(planner::doing(&action).replace("the service", "the cache"));
         self.is_busy = true;
         if let Action::Replace { old, new } = action {
@@ -153,6 +158,26 @@ impl Pass<'_> {
                 performed
             }
         }
+    }
+
+    /// Reports a problem and returns true if a new pod would skip a release beside a running node.
+    pub(crate) fn refuse_upgrade(&mut self) -> bool {
+        let pinned = self.cache.spec.version.as_deref();
+        let pinned = pinned.filter(|tag| *tag != self.ctx.options.tag);
+        if !release::refuses_old_peers(pinned.unwrap_or(env!("CARGO_PKG_VERSION"))) {
+            return false;
+        }
+
+        let ids = self.state.nodes.iter().map(|node| node.id);
+        let mut statuses = ids.filter_map(|id| self.observed.node_status(id));
+        let Some(old) = statuses.find(|status| release::is_too_old(&status.version)) else {
+            return false;
+        };
+
+        let refusal = SkippedRelease(format!("node {}", old.id));
+        self.problems
+            .push(format!("{refusal}; use spec.version or spec.stopped"));
+        true
     }
 
     /// Asks the primary to take the `leaving` node out of the replica Service, or with `None` to

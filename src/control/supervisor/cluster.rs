@@ -23,7 +23,7 @@ use crate::run::{PROCESSES, read_processes};
 use crate::spec::{self, Node, Spec, SpecOverrides, replace};
 use crate::status_file::{self, StatusFile, gateway_name, node_name};
 use crate::supervise::STOP_TIMEOUT;
-use crate::{Error, Plan, cluster_dir, container, encryption, launch};
+use crate::{Error, Plan, cluster_dir, container, encryption, launch, upgrade};
 
 /// How long a supervisor may take to apply a change.
 const APPLY_TIMEOUT: Duration = Duration::from_secs(60);
@@ -257,6 +257,9 @@ impl Cluster {
     /// [`Error::TooManyNodes`] at the node limit. Also fails if no port or Docker host is
     /// available.
     pub async fn add_node(&self, witness: bool) -> Result<AddedNode, Error> {
+        let program = self.spec()?.program;
+        upgrade::check(&self.dir, Path::new(&program), None).await?;
+
         let (spec, node) = blocking(&self.dir, move |dir| spec::add_node(dir, witness)).await?;
         let is_listed = |file: &StatusFile| file.nodes.iter().any(|n| n.id == node.id);
         self.wait_until(APPLY_TIMEOUT, is_listed).await?;
@@ -292,6 +295,8 @@ impl Cluster {
             return Err(Error::NotRunning { dir });
         }
         container::check_restartable(&self.dir, id).await?;
+        let program = self.spec()?.program;
+        upgrade::check(&self.dir, Path::new(&program), Some(id)).await?;
 
         let pid = |file: &StatusFile| file.nodes.iter().find(|n| n.id == id)?.pid;
         let before = pid(&StatusFile::read(&self.dir)?);
@@ -309,19 +314,22 @@ impl Cluster {
     /// no node is added or removed.
     ///
     /// # Errors
-    /// Fails if the binary is invalid, or a node would not start with these limits.
+    /// Fails if the binary is invalid or skips a release, or a node would not start with these
+    /// limits.
     pub async fn set_plan(&self, change: &PlanChange) -> Result<(), Error> {
+        let wanted = change.program.clone().unwrap_or_default();
+        upgrade::check(&self.dir, &wanted, None).await?;
+
         let plan = change.plan;
         let program = change.program.clone();
         let sizes = (change.memory_mib, change.cpu_percent, change.disk_mib);
         let edit = move |dir: &Path| cluster_dir::set_plan(dir, plan, sizes, program.as_deref());
         blocking(&self.dir, edit).await?;
 
-        let program = change.program.clone().unwrap_or_default();
         let is_current = |file: &StatusFile| {
             file.plan == plan.name()
                 && file.memory_mib == change.memory_mib
-                && Path::new(&file.program) == program
+                && Path::new(&file.program) == wanted
         };
         self.wait_until(APPLY_TIMEOUT, is_current).await
     }

@@ -41,6 +41,7 @@ mod spec;
 pub mod status_file;
 mod supervise;
 mod unlisted;
+pub mod upgrade;
 
 use std::net::Ipv6Addr;
 use std::path::PathBuf;

@@ -16,15 +16,29 @@ use pontoon_raft::group::{Group, Options};
 use pontoon_raft::peers::Peers;
 use pontoon_raft::standby_progress::ProgressService;
 use pontoon_raft::types::Member;
-use pontoon_raft::{admin, listener};
+use pontoon_raft::{admin, listener, old_peers};
 use pontoon_region::Region;
 use pontoon_server::Server;
 use pontoon_server::listener::{Job, Pool, assign};
 
 use crate::disk_limits;
+use crate::env::Env;
 use crate::limits::RELAYS_QUEUED_MAX;
 use crate::server::certificates;
 use crate::storage::Storage;
+
+/// Fails if another configured member runs a release that is too old for this one.
+pub(crate) async fn refuse_old_peers(env: &dyn Env, config: &config::Node) -> anyhow::Result<()> {
+    let others = config.members.iter().filter(|m| m.id != config.node_id);
+    let others: Vec<_> = others.map(|m| (m.id, m.peer_addr.clone())).collect();
+    // A simulation has only one release.
+    if others.is_empty() || env.simulated_latency().is_some() {
+        return Ok(());
+    }
+
+    let peers = Peers::new(env.dial(config)?)?;
+    Ok(old_peers::refuse(&peers, &others).await?)
+}
 
 /// Starts the Raft group.
 ///

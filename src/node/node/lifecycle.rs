@@ -86,6 +86,7 @@ async fn start(
     config: &config::Node,
     extras: &config::Extras,
 ) -> anyhow::Result<Running> {
+    cluster::refuse_old_peers(env, config).await?;
     data_dir::claim(&config.data_dir, &config.cluster_id)?;
     let is_new = data_dir::take_new(&config.data_dir);
     let (fatal, storage_errors) = mpsc::channel(4);

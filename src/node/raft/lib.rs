@@ -41,6 +41,7 @@ mod log_claims;
 pub mod log_retention;
 pub mod log_storage;
 pub mod network;
+pub mod old_peers;
 pub mod peer_service;
 pub mod peers;
 pub mod read_index;

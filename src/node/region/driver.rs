@@ -167,6 +167,7 @@ async fn follow(region: &Region, primary: Primary<'_>) -> Result<Duration, Error
     });
 
     if let Some((Step::Follow(position), digest)) = step.await?.transpose()? {
+        wire::refuse_old_peer(&theirs)?;
         standby::follow(region, primary, connection, position, digest).await?;
     }
     Ok(Duration::ZERO)

@@ -140,6 +140,7 @@ async fn answer<'a>(
 
     match request {
         Body::Follow(position) => {
+            crate::wire::refuse_old_peer(&theirs)?;
             let applied = primary.with(|core| serves_log(primary, core).map(|()| core.applied.0));
             let applied = applied.await??;
             if position.cluster_id != primary.cluster_id() {

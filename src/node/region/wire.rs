@@ -10,11 +10,12 @@ use prost::Message;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, ReadHalf, WriteHalf};
 use tokio::time::timeout;
 
+use pontoon_common::release::SkippedRelease;
 use pontoon_keyspace::Sequence;
 use pontoon_keyspace::region::Position;
 use pontoon_net::transport::Stream;
 pub(crate) use pontoon_proto::region_message::Body;
-use pontoon_proto::{RegionHello, RegionMessage, RegionPosition};
+use pontoon_proto::{RegionDisk, RegionHello, RegionMessage, RegionPosition};
 use pontoon_raft::limits::PEER_MESSAGE_LEN_MAX;
 
 use crate::connector::{Connector, Peer};
@@ -93,6 +94,16 @@ impl Connection {
         let copied = tokio::io::copy_bidirectional_with_sizes(&mut near, &mut far, len, len).await;
         copied.map(drop).map_err(|error| broken(error.kind()))
     }
+}
+
+/// Fails if the primary that has sent `theirs` is too old to exchange changes with. Release 0.6.0
+/// was the first to describe its disk. The greetings still pass, so that a promotion stops a source.
+pub(crate) fn refuse_old_peer(theirs: &RegionHello) -> Result<(), Error> {
+    if theirs.disk() != RegionDisk::Unknown {
+        return Ok(());
+    }
+    let refusal = SkippedRelease("one region of the pair".into());
+    Err(Error::refused(refusal.to_string()))
 }
 
 /// Connects to the other region, and exchanges the first messages.

@@ -1,18 +1,16 @@
-"""An older CustomResourceDefinition ends no protection, and an upgrade keeps the service URI."""
+"""An older CustomResourceDefinition ends no protection."""
 
 import secrets
 
 import pytest
 
 from harness import REPOSITORY
-from inputs import RELEASE_COMMITS, needs_full_release, release_binary
+from inputs import RELEASE_COMMITS
 from kube.api import ApiError, wait_for
-from kube.caches import CLIENT_PORT, column
-from kube.cluster import TAGS
 from kube.operator import CHART
 
 from .test_security import DECRYPT, ENCRYPTION, put_keys, uids, wait_encrypted
-from .test_shards import GUEST_PORT, assert_uri_is_spread, shards_of, target_ports
+from .test_shards import shards_of
 
 pytestmark = pytest.mark.long
 
@@ -109,25 +107,3 @@ def test_a_source_cannot_be_deleted_without_its_status(operator, namespace):
         annotations = dict.fromkeys(annotations)
         namespace.patch("caches", "east", {"metadata": {"annotations": annotations}})
         namespace.delete("caches", "east")
-
-
-@needs_full_release("0.5.0")
-def test_the_service_gets_one_target_port_during_an_upgrade(kube, namespace):
-    kube.load_pontoon(release_binary("0.5.0"), ["0.5.0"])
-    cache = namespace.new_cache("wide", "business", shards=2, version="0.5.0")
-    cache.wait_ready()
-    assert cache.slice()["ports"][0]["port"] == CLIENT_PORT
-    cache.wait_routed()
-    cache.command("SET", "a", "kept")
-
-    cache.change(version=None)
-    cache.wait_ready(lambda status: column(status, "version") == [TAGS[0]] * 3, 600)
-    assert target_ports(cache) == {GUEST_PORT}
-    assert_uri_is_spread(cache)
-    assert cache.command("GET", "a") == "kept"
-
-    annotations = {"pontoon.dev/spread-clients": "false"}
-    namespace.patch("caches", "wide", {"metadata": {"annotations": annotations}})
-    wait_for("the client port", lambda: target_ports(cache) == {CLIENT_PORT})
-    cache.wait_routed()
-    assert cache.command("GET", "a") == "kept"

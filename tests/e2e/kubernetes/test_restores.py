@@ -6,12 +6,8 @@ from datetime import UTC, datetime
 
 import pytest
 
-from harness import REPOSITORY
-from inputs import needs_release, release_binary
 from kube.api import wait_for
 from kube.caches import column, is_backup_record
-from kube.cluster import TAGS
-from kube.operator import CHART
 from kube.writer import model_of
 
 from .forms import both_forms
@@ -160,28 +156,3 @@ def test_what_a_restore_replaces_stays_restorable_on_hobbyist(operator, namespac
     )
     assert cache.wait_ready()["clusterId"] == cluster_id
     assert cache.command("GET", "key") == "only on the volume"
-
-
-@needs_release("0.2.0")
-@pytest.mark.long
-def test_a_time_before_an_upgrade_is_restored_whole(kube, operator, namespace, tmp_path, figure):
-    def install(chart, tag):
-        kube.kubectl("apply", "--server-side", "--force-conflicts", "-f", chart / "crds")
-        operator.install(tag, chart=chart)
-
-    kube.run("sh", "-c", 'git archive 6c20397 cluster | tar -x -C "$0"', tmp_path, cwd=REPOSITORY)
-    kube.load_pontoon(release_binary("0.2.0"), ["old"])
-    try:
-        install(tmp_path / CHART.relative_to(REPOSITORY), "old")
-        cache = namespace.new_cache("cache", "premium", backup=namespace.backup_store())
-        writer = cache.writer()
-        assert column(cache.wait_ready(), "version") == ["old"] * 3
-        second, model = write_around_a_second(cache, writer)
-    finally:
-        install(CHART, TAGS[0])
-
-    cache.wait_ready(lambda status: column(status, "version") == [TAGS[0]] * 3)
-    figure(f"{writer.verify()} writes survived the upgrade; {len(model)} keys before it")
-    assert cache.back_up()["store"] == cache.resource()["spec"]["backup"]["store"]
-    cache.restore(time=second)
-    assert writer.contents() == model

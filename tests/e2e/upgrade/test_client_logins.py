@@ -6,11 +6,9 @@ import pytest
 import redis
 
 import harness
-from harness import BIN, stop_process
+from harness import stop_process
 from inputs import needs_release, release_binary
-from logins import Ca, whoami
 from resp import CLOSED
-from test_rolling import old_service, restart_with, use_program
 
 OLD_BIN = release_binary("0.5.0")
 
@@ -60,21 +58,3 @@ def test_the_console_encrypts_the_key_that_it_finds(new_console, tmp_path):
     assert [user_of(file) for file in certificates] == [CLOSED, CLOSED, "default", "default"]
     (cas,) = (setting["value"] for setting in settings if setting["name"] == "tls-client-ca")
     assert cas.count("BEGIN CERTIFICATE") == 1
-
-
-def test_an_old_node_enforces_the_accumulated_lists(tmp_path):
-    ca = Ca(tmp_path)
-    certificates = [ca.issue("default") for _ in range(3)]
-    with old_service(OLD_BIN, tmp_path / "cluster", "business", "--unrestricted") as service:
-        policy = ["tls-auth-clients", "optional", "tls-auth-clients-user", "CN"]
-        service.client().config_set("tls-client-ca", ca.pem, *policy)
-        service.client().config_set("tls-client-crl", ca.revoke(certificates[0]))
-
-        old, (standby,) = service.primary(), service.nodes("standby")
-        use_program(service, "business", BIN)
-        service.switch_over(restart_with(service, standby["id"], BIN))
-        service.client().config_set("tls-client-crl", ca.revoke(certificates[1]))
-
-        service.switch_over(old)
-        users = [whoami(service.port(old), service.status()["ca"], c) for c in certificates]
-        assert users == [CLOSED, CLOSED, "default"]

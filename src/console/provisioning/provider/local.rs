@@ -24,12 +24,12 @@ use pontoon_gateway::loading_responder::LoadingResponder;
 use pontoon_net::allowlist::Allow;
 use pontoon_net::tls::files::Pair;
 use pontoon_supervisor::managed::{self, NAME_FILE};
-use pontoon_supervisor::self_exec::{asked, watched};
+use pontoon_supervisor::self_exec::{self, asked, watched};
 use pontoon_supervisor::shards::RESTORE_PROGRESS;
 use pontoon_supervisor::status_file::{self, StatusFile};
 use pontoon_supervisor::{
     Cluster, Endpoint, Error, Plan, PlanChange, SpecOverrides, credentials, neighbor_ports,
-    replaced, shards,
+    replaced, shards, upgrade,
 };
 
 use super::applied_plan::{self, AppliedPlan};
@@ -158,7 +158,14 @@ impl Local {
             ..SpecOverrides::default()
         };
         if cluster.exists() {
-            return Ok(common);
+            // A power cycle is the only way to skip a release.
+            let wanted = program_of(template).or_else(|| self_exec::path().ok());
+            let dir = self.service_dir(&service.id);
+            let skipping = wanted.filter(|wanted| upgrade::needs_start_with(&dir, wanted));
+            return Ok(SpecOverrides {
+                program: skipping.or(common.program),
+                ..common
+            });
         }
 
         Ok(SpecOverrides {

@@ -344,6 +344,10 @@ impl Pass<'_> {
 
     /// Checks in the background whether the cache can have `goal` shards, and reports why not.
     async fn admit_goal(&mut self, goal: u16) -> anyhow::Result<bool> {
+        if self.refuse_upgrade() {
+            return Ok(false);
+        }
+
         let generation = self.cache.metadata.generation;
         let memory = &mut self.memory.resharding;
         if let Some(task) = memory.checking.take_if(|task| task.is_finished()) {
