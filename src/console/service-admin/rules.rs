@@ -4,7 +4,6 @@
 //! Invariants: a change made through the console is copied before the request is answered; any
 //! other change is copied within `POLL_INTERVAL`; and a copy is never replaced by an older one.
 
-use std::collections::HashMap;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,13 +12,12 @@ use anyhow::Context;
 use parking_lot::Mutex;
 
 use pontoon_admin_client::resp_client::AdminSession;
-use pontoon_backup::rules::{Report, Rules, SavedRules, entries_in, may_replace};
+use pontoon_backup::rules::{Report, SavedRules, may_replace};
 use pontoon_console_provisioning::Error;
 use pontoon_console_provisioning::task_failures::TaskFailures;
 use pontoon_console_service_state::{EventLog, Services};
 use pontoon_control::model::Service;
 use pontoon_resp::Value;
-use pontoon_settings::SETTINGS;
 
 /// How often the primary is polled for its users and settings.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
@@ -33,15 +31,12 @@ static WRITING: Mutex<()> = Mutex::new(());
 /// An admin connection to a service's primary, for reading its users and settings.
 struct Session {
     admin_session: AdminSession,
-    /// Whether the node runs an earlier release that lacks the `DEBUG RULES` command.
-    is_legacy: bool,
 }
 
 impl Session {
     async fn open(services: &Services, id: &str) -> Result<Session, Error> {
         Ok(Session {
             admin_session: services.admin_session(id).await?,
-            is_legacy: false,
         })
     }
 
@@ -58,55 +53,9 @@ impl Session {
     }
 
     async fn read(&mut self) -> Result<SavedRules, Error> {
-        if !self.is_legacy {
-            match self.ask(&["DEBUG", "RULES"]).await {
-                Err(Error::Invalid(text)) if text.contains("unknown subcommand") => {
-                    self.is_legacy = true;
-                }
-                reply => {
-                    let rules = SavedRules::from_reply(&reply?);
-                    return Ok(rules.context("invalid reply to DEBUG RULES")?);
-                }
-            }
-        }
-
-        // Read the log position first, so that the users and settings read afterwards are at least
-        // as new as that position.
-        let info = self.ask(&["INFO", "pontoon"]).await?;
-        let users = self.ask(&["ACL", "LIST"]).await?;
-        let mut words = vec!["CONFIG", "GET", "replicaof"];
-        words.extend(SETTINGS.iter().map(|setting| setting.name));
-        let settings = self.ask(&words).await?;
-        parse_legacy(&info, &users, &settings)
-            .ok_or_else(|| Error::Conflict("the node is no longer the primary".into()))
+        let reply = self.ask(&["DEBUG", "RULES"]).await?;
+        Ok(SavedRules::from_reply(&reply).context("invalid reply to DEBUG RULES")?)
     }
-}
-
-fn parse_legacy(info: &Value, users: &Value, settings: &Value) -> Option<SavedRules> {
-    let info = String::from_utf8_lossy(info.as_bytes()?);
-    let fields: HashMap<&str, &str> = info.lines().filter_map(|l| l.split_once(':')).collect();
-    if *fields.get("node_role")? != "primary" {
-        return None;
-    }
-
-    // An `ACL LIST` line is `user NAME RULES`. `RULES` can be stored unchanged as the user's
-    // record.
-    let user = |line: &Value| {
-        let mut words = line.as_bytes()?.splitn(3, |&b| b == b' ').skip(1);
-        Some((words.next()?.to_vec(), words.next()?.to_vec()))
-    };
-
-    Some(SavedRules {
-        cluster: fields.get("cluster_id")?.to_string(),
-        term: fields.get("term")?.parse().ok()?,
-        index: fields.get("log_last_index")?.parse().ok()?,
-        rules: Rules {
-            users: users.as_slice()?.iter().map(user).collect::<Option<_>>()?,
-            settings: entries_in(settings)?,
-            partial: true,
-        },
-        report: None,
-    })
 }
 
 /// Copies the rules of services to their directories, and reads those copies.

@@ -12,7 +12,6 @@ pub mod encryption;
 pub mod events;
 pub mod http;
 pub mod invitation;
-pub mod legacy_keys;
 pub mod model;
 pub mod pair;
 pub mod plan;

@@ -320,7 +320,6 @@ impl Pass<'_> {
         result = result.and(self.guard_volumes().await);
         result = result.and(self.share_port().await);
         result = result.and(self.withdraw_failed_shard().await);
-        result = result.and(self.record_releases().await);
         result = result.and(self.answer_request(&mut keys).await);
         if restore.is_some() {
             return result;

@@ -7,7 +7,7 @@
 //! - `coverage` checks that restored shards have all slots.
 //! - `directory` gives the nodes the addresses of all shards.
 //! - `reshard` changes their number.
-//! - `restore` restores all shards in place, and `legacy_restore` finishes what 0.4.0 began.
+//! - `restore` restores all shards in place.
 //! - `report` combines their statuses.
 //! - `spread` spreads their primaries over machines, and `uri` the clients over them.
 //!
@@ -20,7 +20,6 @@ mod coverage;
 mod directory;
 mod first_load;
 mod follow;
-mod legacy_restore;
 mod report;
 mod reshard;
 mod restore;
@@ -41,7 +40,6 @@ pub(crate) use self::archive::ArchiveRequest;
 pub(crate) use self::copy::JointCopy;
 pub(crate) use self::coverage::SlotCheck;
 pub(crate) use self::first_load::FirstLoad;
-pub(crate) use self::legacy_restore::ShardRestore;
 pub(crate) use self::reshard::{Layout, Memory, Primary, as_it_exists};
 pub(crate) use self::restore::{JointRestore, RestorePart};
 use crate::context::{Context, names};
@@ -115,7 +113,13 @@ impl Pass<'_> {
                 Ok(()) => {}
             }
         }
-        self.advance_shard_restores().await
+
+        if !self.state.shard_restores.is_empty() {
+            let text = "release 0.4.0 began a restore of all shards, which this release cannot \
+                        finish; run the operator of release 0.6.0 until the restore has ended";
+            self.problems.push(text.into());
+        }
+        Ok(())
     }
 
     async fn ensure_shard(&mut self, number: u16, name: &str) -> anyhow::Result<()> {

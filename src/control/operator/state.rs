@@ -23,7 +23,7 @@ use pontoon_kube::status::RestoreReport;
 
 use crate::context::{Context, names};
 use crate::owned::{self, Kind};
-use crate::shards::{JointCopy, JointRestore, Layout, RestorePart, ShardRestore};
+use crate::shards::{JointCopy, JointRestore, Layout, RestorePart};
 use crate::{encryption, region};
 
 const VERSION: u32 = 1;
@@ -86,9 +86,10 @@ pub(crate) struct State {
     /// Set while this shard of a new cache waits until all shards have loaded their backups.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub first_load: Option<crate::shards::FirstLoad>,
-    /// At shard 0, the unfinished restores of other shards that release 0.4.0 has requested.
+    /// At shard 0, the unfinished restores of other shards that release 0.4.0 has requested. They
+    /// are kept as they are, so that an earlier operator can finish them.
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub shard_restores: Vec<ShardRestore>,
+    pub shard_restores: Vec<serde_json::Value>,
     /// Why the last restore of all shards has failed.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub shard_failure: Option<String>,

@@ -257,7 +257,6 @@ impl Container {
         crate::replaced::unless_missing(std::fs::remove_dir_all(&local), &local)?;
 
         self.check_corruption().await?;
-        crate::shards::releases::forget(&self.node_dir())?;
         let mut copied_config = Vec::new();
         self.copy_config(&mut copied_config).await?;
         let docker = self.docker.clone().with_timeout(START_TIMEOUT);
@@ -391,7 +390,7 @@ impl Container {
             let content = std::fs::read(&path).with_context(|| path.display().to_string())?;
             append_file(&mut archive, name, &content)?;
         }
-        for (name, content) in crate::shards::directory::files_for(&self.dir, config_dir)? {
+        for (name, content) in crate::shards::directory::files_for(&self.dir)? {
             append_file(&mut archive, &name, &content)?;
         }
 

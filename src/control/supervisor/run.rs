@@ -484,10 +484,6 @@ impl Supervisor {
             let followed = reloaded.map(|_| processes.reconcile(&self.cluster_dir));
             self.log_failure_once("cannot apply cluster.json", followed);
 
-            let recorded =
-                crate::shards::releases::record(&self.cluster_dir, &self.topology.borrow());
-            self.log_failure_once("cannot record the releases of the nodes", recorded);
-
             self.clear_key_errors();
             let written = self.write(true);
             self.log_failure_once("cannot update service.json", written);

@@ -10,7 +10,6 @@
 //! a service without shards. Once the service has run, a missing shard is never created again.
 
 pub(crate) mod directory;
-pub(crate) mod releases;
 pub mod resize;
 mod separate;
 mod stop_reason;

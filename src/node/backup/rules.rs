@@ -241,7 +241,7 @@ pub fn may_replace(stored: Option<SavedRules>, new: &SavedRules) -> bool {
 }
 
 /// Reads a reply that alternates between names and values.
-pub fn entries_in(reply: &Value) -> Option<Entries> {
+fn entries_in(reply: &Value) -> Option<Entries> {
     let pair = |two: &[Value]| Some((two[0].as_bytes()?.to_vec(), two[1].as_bytes()?.to_vec()));
     reply.as_slice()?.chunks_exact(2).map(pair).collect()
 }

@@ -4,19 +4,14 @@
 //! derived from the cache's own namespace in every pass, so a copy never lists the original's
 //! shards.
 
-use std::path::PathBuf;
-use std::sync::Arc;
-
-use k8s_openapi::api::core::v1::Pod;
 use kube::ResourceExt;
 use kube::runtime::reflector::ObjectRef;
 use serde_json::json;
 
-use pontoon_control::legacy_keys;
 use pontoon_control::shards::SHARDS_MAX;
 use pontoon_kube::Cache;
 use pontoon_kube::launch::path;
-use pontoon_kube::names::{CLIENT_PORT, Names, PEER_PORT, label};
+use pontoon_kube::names::{CLIENT_PORT, Names, PEER_PORT};
 use pontoon_kube::shards::Shard;
 use pontoon_net::shard_directory::{Directory, Entry};
 
@@ -28,15 +23,6 @@ use crate::reconcile::Pass;
 /// The pod annotation with a digest of the Secret. A change makes the kubelet update the pod's files
 /// at once, and not after a minute or more.
 const DIGEST: &str = "pontoon.dev/shard-directory";
-/// The pod annotation that records whether its node has shard sessions; see [`legacy_keys`].
-const HAS_SESSIONS: &str = "pontoon.dev/shard-sessions";
-/// The keys of an admin Secret that are copied, with the suffix that each gets. Only release 0.4.0
-/// needs more than the first.
-const COPIED: [(&str, &str); 3] = [("cluster-id", "id"), ("tls.crt", "crt"), ("tls.key", "key")];
-
-fn has_sessions(pod: &Pod) -> Option<bool> {
-    pod.annotations().get(HAS_SESSIONS)?.parse().ok()
-}
 
 fn key_of(number: usize, suffix: &str) -> String {
     format!("shard-{number}.{suffix}")
@@ -62,7 +48,6 @@ impl Pass<'_> {
         let mut secret = ctx.own_secret(cache, &names(cache).shards()).await?;
         let before = secret.get(path::SHARD_DIRECTORY).to_string();
         let shards = ctx.shards_of(cache);
-        let needs_keys = self.needs_admin_keys(&shards, &secret);
         let mut entries = Vec::new();
         for (number, name) in own.caches().iter().enumerate() {
             let names = Names {
@@ -71,20 +56,18 @@ impl Pass<'_> {
             };
             let shard = shards.get(number).map_or(Some(&**cache), Option::as_deref);
             if shard.is_some() {
-                self.copy_admin_certificate(names, number, &mut secret);
-            }
-            if !needs_keys {
-                for (_, suffix) in &COPIED[1..] {
-                    secret.remove(&key_of(number, suffix));
-                }
+                self.copy_cluster_id(names, number, &mut secret);
             }
             entries.push(self.entry(names, number, shard, &secret));
         }
 
-        for number in entries.len()..SHARDS_MAX.into() {
-            COPIED
-                .iter()
-                .for_each(|(_, suffix)| secret.remove(&key_of(number, suffix)));
+        for number in 0..usize::from(SHARDS_MAX) {
+            // Earlier releases gave admin certificates to the nodes.
+            secret.remove(&key_of(number, "crt"));
+            secret.remove(&key_of(number, "key"));
+            if number >= entries.len() {
+                secret.remove(&key_of(number, "id"));
+            }
         }
 
         // A forced promotion needs every listed shard, so a standby lists none before its copy.
@@ -133,52 +116,14 @@ impl Pass<'_> {
         Ok(true)
     }
 
-    fn needs_admin_keys(&self, shards: &[Option<Arc<Cache>>], secret: &OwnSecret) -> bool {
-        let pods = shards
-            .iter()
-            .flatten()
-            .flat_map(|shard| labelled(&self.ctx.stores.pods, shard));
-        let has_data = |pod: &Arc<Pod>| {
-            pod.labels()
-                .get(label::COMPONENT)
-                .is_some_and(|kind| kind == "data")
-        };
-        let records = pods.filter(has_data).map(|pod| has_sessions(&pod));
-        legacy_keys::are_needed(records, !secret.get(&key_of(0, "key")).is_empty())
-    }
-
-    /// Records on each pod of a shard whether its node has shard sessions.
-    pub(crate) async fn record_releases(&mut self) -> anyhow::Result<()> {
-        if self.cache.shard().is_none() {
-            return Ok(());
-        }
-
-        for (id, objects) in &self.observed.objects {
-            if let (Some(pod), Some(status)) = (&objects.pod, self.observed.node_status(*id))
-                && let Some(new) = legacy_keys::revise(has_sessions(pod), &status.version)
-            {
-                // The UID keeps the record from a later pod of the same name.
-                let annotations = json!({ HAS_SESSIONS: new.to_string() });
-                let patch = json!({ "metadata": { "uid": pod.uid(), "annotations": annotations } });
-                self.ctx
-                    .patch(self.cache, Kind::Pod, &pod.name_any(), patch)
-                    .await?;
-                self.is_busy = true;
-            }
-        }
-        Ok(())
-    }
-
-    /// Copies a shard's cluster ID and admin certificate. If it has none, the last ones stay.
-    fn copy_admin_certificate(&self, shard: Names<'_>, number: usize, secret: &mut OwnSecret) {
+    /// Copies a shard's cluster ID from its admin Secret. If it has none, the last ID stays.
+    fn copy_cluster_id(&self, shard: Names<'_>, number: usize, secret: &mut OwnSecret) {
         let key = ObjectRef::new(&shard.admin()).within(shard.namespace);
         let admin = self.ctx.stores.secrets.get(&key);
         let data = admin.as_deref().map(data_of).unwrap_or_default();
 
-        for (key, suffix) in COPIED {
-            if let Some(value) = data.get(key) {
-                secret.set(&key_of(number, suffix), value);
-            }
+        if let Some(id) = data.get("cluster-id") {
+            secret.set(&key_of(number, "id"), id);
         }
     }
 
@@ -192,14 +137,6 @@ impl Pass<'_> {
         let internal = || (names.host(&names.primary()), names.host(&names.replica()));
         let (host, replica_host) = cache.map_or_else(internal, hosts);
         let has_standbys = self.plan.shape().0 > 1;
-        let has_key = !secret.get(&key_of(number, "key")).is_empty();
-        let file = |dir: &str, name: &str| {
-            if has_key {
-                PathBuf::from(dir).join(name)
-            } else {
-                PathBuf::new()
-            }
-        };
 
         // The headless Service names all nodes, but DNS caches its addresses for a while. The other
         // leads to a random ready node, and needs no cache to expire.
@@ -209,9 +146,7 @@ impl Pass<'_> {
             endpoint: format!("{host}:{CLIENT_PORT}"),
             replica_endpoint: has_standbys.then(|| format!("{replica_host}:{CLIENT_PORT}")),
             peers: vec![peer(names.nodes()), peer(names.fallback())],
-            ca: file(path::PEER, "ca.crt"),
-            cert: file(path::SHARDS, &key_of(number, "crt")),
-            key: file(path::SHARDS, &key_of(number, "key")),
+            ..Entry::default()
         }
     }
 }

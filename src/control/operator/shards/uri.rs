@@ -12,6 +12,7 @@ use kube::api::DynamicObject;
 use serde_json::{Value, json};
 
 use pontoon_admin_client::topology::has_majority;
+use pontoon_common::release;
 use pontoon_kube::Cache;
 use pontoon_kube::names::{
     CLIENT_PORT, CLIENT_PORT_NAME, GUEST_PORT, SPREAD_CLIENTS, reason, slice,
@@ -47,12 +48,6 @@ fn spreads_clients(cache: &Cache) -> bool {
     cache.shard().is_some() && choice.is_none_or(|choice| choice != "false")
 }
 
-/// Whether a node of shard 0 with this `version` listens at [`GUEST_PORT`].
-fn has_guest_port(version: &str) -> bool {
-    let earlier = ["0.1.", "0.4.", "0.5."];
-    !earlier.iter().any(|earlier| version.starts_with(earlier))
-}
-
 /// Returns the patch that lets the primary of shard 0 choose the port of its slice, or that takes
 /// the choice back, if one is needed.
 fn sharing_patch(current: &DynamicObject, may_share: bool) -> Option<Value> {
@@ -81,7 +76,7 @@ impl Pass<'_> {
         // After a downgrade of a stopped cache, only the operator can correct the port.
         let ids = self.state.nodes.iter().map(|node| node.id);
         let mut statuses = ids.filter_map(|id| self.observed.node_status(id));
-        let is_upgraded = statuses.all(|status| has_guest_port(&status.version));
+        let is_upgraded = statuses.all(|status| !release::is_too_old(&status.version));
         let may_share = is_upgraded && spreads_clients(self.cache);
 
         let Some(patch) = sharing_patch(&current, may_share) else {
@@ -200,11 +195,5 @@ mod tests {
         let revoked = patch(GUEST_PORT, sharing(), false).unwrap();
         assert_eq!(revoked["ports"][0]["port"], CLIENT_PORT);
         assert_eq!(patch(CLIENT_PORT, json!({}), false), None);
-    }
-
-    #[test]
-    fn release_0_5_lacks_the_port_at_shard_0() {
-        assert!(!has_guest_port("0.5.0"));
-        assert!(has_guest_port(env!("CARGO_PKG_VERSION")));
     }
 }

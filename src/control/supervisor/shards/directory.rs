@@ -8,11 +8,9 @@ use std::path::{Path, PathBuf};
 
 use anyhow::Context;
 
-use pontoon_control::legacy_keys;
 use pontoon_net::shard_directory::{Directory, Entry};
 
-use super::{DIRECTORY, dirs, read_layout, releases, root_of};
-use crate::cluster_dir::credentials;
+use super::{DIRECTORY, dirs, read_layout, root_of};
 use crate::spec::{Spec, replace, require};
 
 /// Writes the list of shards, unless the file has that content already.
@@ -49,18 +47,12 @@ fn changed(root: &Path) -> anyhow::Result<Option<Directory>> {
     }
 
     let dirs = dirs(root)?;
-    let mut listed = old.iter().flat_map(|old| &old.shards);
-    let had_keys = listed.any(|entry| entry.legacy_credentials().is_some());
-    let records = dirs.iter().flat_map(|dir| releases::of_shard(dir));
-    let needs_keys = dirs.len() > 1 && legacy_keys::are_needed(records, had_keys);
-
     let entry = |(number, dir): (usize, PathBuf)| match require(&dir) {
-        Ok(spec) if needs_keys => Ok(with_admin_key(entry_of(&spec), &dir)),
         Ok(spec) => Ok(entry_of(&spec)),
         // A shard whose directory is lost must not keep the others from starting.
         Err(error) => {
             let kept = old.as_ref().and_then(|old| old.shards.get(number));
-            kept.cloned().ok_or(error)
+            kept.map(without_admin_key).ok_or(error)
         }
     };
 
@@ -86,46 +78,29 @@ fn entry_of(spec: &Spec) -> Entry {
     }
 }
 
-fn with_admin_key(entry: Entry, dir: &Path) -> Entry {
-    let files = credentials(dir);
+/// An earlier release may have named the files of an admin key in `entry`.
+fn without_admin_key(entry: &Entry) -> Entry {
     Entry {
-        ca: files.ca,
-        cert: files.pair.cert,
-        key: files.pair.key,
-        ..entry
+        cluster_id: entry.cluster_id.clone(),
+        endpoint: entry.endpoint.clone(),
+        replica_endpoint: entry.replica_endpoint.clone(),
+        peers: entry.peers.clone(),
+        ..Entry::default()
     }
 }
 
-/// If `dir` holds a shard, returns the names and contents of the list and of its certificates, for
-/// a container that has them in `config_dir`.
-pub(crate) fn files_for(dir: &Path, config_dir: &Path) -> anyhow::Result<Vec<(String, Vec<u8>)>> {
+/// If `dir` holds a shard, returns the names and contents of the files that its containers need.
+pub(crate) fn files_for(dir: &Path) -> anyhow::Result<Vec<(String, Vec<u8>)>> {
     // A node that has had shards must learn that they are gone.
     let root = root_of(dir).unwrap_or_else(|| dir.into());
     if !root.join(DIRECTORY).exists() && root_of(dir).is_none() {
         return Ok(Vec::new());
     }
 
-    let mut directory = Directory::read(&root.join(DIRECTORY))?;
-    let mut files = Vec::new();
-    for (number, entry) in directory.shards.iter_mut().enumerate() {
-        if entry.legacy_credentials().is_none() {
-            // An upload cannot delete the key that a running container has received earlier.
-            files.push((format!("shard-{number}.key"), Vec::new()));
-            continue;
-        }
-
-        entry.ca = config_dir.join("ca.pem");
-        for (path, extension) in [(&mut entry.cert, "pem"), (&mut entry.key, "key")] {
-            let name = format!("shard-{number}.{extension}");
-            // The file is missing while that shard is being restored, and is copied afterwards.
-            files.extend(
-                std::fs::read(&path)
-                    .ok()
-                    .map(|content| (name.clone(), content)),
-            );
-            *path = config_dir.join(name);
-        }
-    }
+    let directory = Directory::read(&root.join(DIRECTORY))?;
+    // An upload cannot delete the admin keys that an earlier release gave to the container.
+    let emptied = |number| (format!("shard-{number}.key"), Vec::new());
+    let mut files: Vec<_> = (0..directory.shards.len()).map(emptied).collect();
 
     files.push((DIRECTORY.into(), serde_json::to_vec(&directory)?));
     Ok(files)
@@ -139,18 +114,13 @@ mod tests {
     fn a_withdrawn_key_is_overwritten_in_containers() {
         let dir = tempfile::tempdir().unwrap();
         let dir = dir.path();
-        std::fs::write(credentials(dir).pair.key, "secret").unwrap();
+        let directory = Directory {
+            shards: vec![Entry::default(); 2],
+            is_converted: false,
+        };
+        std::fs::write(dir.join(DIRECTORY), serde_json::to_vec(&directory).unwrap()).unwrap();
 
-        let legacy = with_admin_key(Entry::default(), dir);
-        for (entry, content) in [(legacy, "secret"), (Entry::default(), "")] {
-            let directory = Directory {
-                shards: vec![entry; 2],
-                is_converted: false,
-            };
-            std::fs::write(dir.join(DIRECTORY), serde_json::to_vec(&directory).unwrap()).unwrap();
-
-            let files = files_for(dir, Path::new("/etc/pontoon")).unwrap();
-            assert!(files.contains(&("shard-1.key".into(), content.into())));
-        }
+        let files = files_for(dir).unwrap();
+        assert!(files.contains(&("shard-1.key".into(), Vec::new())));
     }
 }
