@@ -97,7 +97,7 @@ pub(super) async fn run(action: Action) -> anyhow::Result<()> {
             let console = place.open()?;
             let catalog = console.get("catalog").await?;
             let (cloud, region) = location.find_in(&catalog)?;
-            let regions = console.get_if_supported(REGIONS).await?.unwrap_or_default();
+            let regions = console.get(REGIONS).await?;
             let plans = plans_in(&catalog, region_in(&regions, &cloud, &region));
             console.print(&plans, &format_plans(&plans));
         }

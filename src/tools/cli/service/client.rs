@@ -192,14 +192,6 @@ impl Client {
         self.send(Method::GET, path, None).await
     }
 
-    /// Like [`Client::get`], but returns `None` if the console is too old to have that route.
-    pub(super) async fn get_if_supported(&self, path: &str) -> anyhow::Result<Option<Json>> {
-        match self.get(path).await {
-            Err(error) if code_of(&error) == NO_ROUTE => Ok(None),
-            response => response.map(Some),
-        }
-    }
-
     /// Sends one request and returns the response's body.
     pub(super) async fn send(
         &self,

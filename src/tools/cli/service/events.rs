@@ -95,7 +95,7 @@ async fn service_id(console: &Client, wanted: &str) -> anyhow::Result<String> {
         return Ok(str_field(service, "id").into());
     }
 
-    let deleted = console.get_if_supported(DELETED).await?.unwrap_or_default();
+    let deleted = console.get(DELETED).await?;
     let deleted: Vec<&Json> = items(&deleted).collect();
     // A deleted service's events are kept after it leaves the list of deleted services. Its name is
     // then unknown, so try `wanted` as an id.

@@ -164,8 +164,8 @@ pub(super) async fn run(action: Action) -> anyhow::Result<ExitStatus> {
                 Output::Json => "services",
             });
             let all = all.await?;
-            let regions = console.get_if_supported(REGIONS).await?;
-            console.print(&all, &format_services(&all, &regions.unwrap_or_default()));
+            let regions = console.get(REGIONS).await?;
+            console.print(&all, &format_services(&all, &regions));
         }
         Action::Show(one) => return show(&one.find().await?).await,
         Action::Create(args) => create(args).await?,
@@ -232,29 +232,6 @@ async fn create(args: CreateArgs) -> anyhow::Result<()> {
     let console = args.place.open()?;
     let plan = catalog::plan_id(&console, &args.plan).await?;
     let (cloud, region) = args.location.resolve(&console).await?;
-    // A console of an earlier release would silently ignore these fields.
-    let newer_flags = [
-        ("--workload", args.workload != Workload::default(), "id"),
-        ("--tiered", args.tiered, "can_be_tiered"),
-        (
-            "--encrypted-disks",
-            args.encrypted_disks,
-            "can_be_encrypted",
-        ),
-        ("--shards", args.shards > 1, "shards_max"),
-    ];
-    let given = newer_flags.into_iter().filter(|(_, is_given, _)| *is_given);
-    for (flag, _, field) in given.rev() {
-        let offers = console.get_if_supported("workloads").await?;
-        if offers.is_none_or(|offers| offers[0][field].is_null()) {
-            bail!("the console's release does not support {flag}; upgrade the console");
-        }
-    }
-
-    // Initial settings were added in the same release as the `health` route.
-    if !args.set.is_empty() && console.get_if_supported("health").await?.is_none() {
-        bail!("the console's release does not support --set here; upgrade the console");
-    }
 
     let mut request = json!({
         "name": args.name, "plan": plan, "cloud": cloud, "region": region,

@@ -9,7 +9,7 @@ use serde_json::{Value as Json, json};
 
 use pontoon_control::model::Role;
 
-use super::client::{Client, ConsoleArgs, needs_upgrade, url_encode};
+use super::client::{ConsoleArgs, needs_upgrade, url_encode};
 use super::text::{items, rfc3339, str_field, titled_table};
 use crate::lenient::trimmed;
 
@@ -158,17 +158,9 @@ async fn delete(account: &Account, collection: &str, done: &str) -> anyhow::Resu
     Ok(())
 }
 
-/// Connects to a console that can revoke a member's tokens. An earlier release would ignore that
-/// part of a removal, so this asks first for a route that those releases lack.
-async fn open_for_revocation(place: &ConsoleArgs) -> anyhow::Result<Client> {
-    let console = place.open()?;
-    console.get("invitations").await?;
-    Ok(console)
-}
-
 async fn set_role(membership: &Membership, keep_tokens: bool) -> anyhow::Result<()> {
     let Membership { account, role } = membership;
-    let console = open_for_revocation(&account.place).await?;
+    let console = account.place.open()?;
     let request = json!({ "role": role, "revoke_tokens": !keep_tokens });
     let outcome = console
         .send(Method::PATCH, &account.path_in("members"), Some(request))
@@ -180,7 +172,7 @@ async fn set_role(membership: &Membership, keep_tokens: bool) -> anyhow::Result<
 }
 
 async fn remove(account: &Account, keep_tokens: bool) -> anyhow::Result<()> {
-    let console = open_for_revocation(&account.place).await?;
+    let console = account.place.open()?;
     let path = format!(
         "{}?revoke_tokens={}",
         account.path_in("members"),

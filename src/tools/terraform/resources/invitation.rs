@@ -53,10 +53,6 @@ impl Resource for Invitation {
 
     async fn create(&self, api: &Api, state: &mut Json) -> anyhow::Result<Option<Warning>> {
         let service = text(&state["service_id"]).to_string();
-        if let Some(overview) = status::overview(api, &service).await? {
-            pair::check_supported(&overview)?;
-        }
-
         INVITING.lock().await.insert(service.clone());
         let inviting = async {
             status::available(api, &service).await?;

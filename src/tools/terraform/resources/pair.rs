@@ -188,15 +188,6 @@ pub(super) async fn check_origin(api: &Api, plan: &Plan<'_>) -> anyhow::Result<b
     Ok(true)
 }
 
-/// Fails for a console of an earlier release, which ignores the request for a standby.
-pub(super) fn check_supported(overview: &Json) -> anyhow::Result<()> {
-    ensure!(
-        overview.get("standby").is_some(),
-        "the console's release does not support standby regions; upgrade it"
-    );
-    Ok(())
-}
-
 /// Records the planned destruction of a service, and refuses it if that would leave its standby
 /// without a source.
 pub(super) async fn plan_destruction(api: &Api, state: &Json) -> anyhow::Result<Option<Warning>> {

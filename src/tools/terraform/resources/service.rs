@@ -179,29 +179,11 @@ impl Resource for Service {
     }
 
     async fn check_new(&self, api: &Api, planned: &Json) -> anyhow::Result<Option<Warning>> {
-        // An earlier console would ignore the allow-list.
-        let health = api.get(&["health"]).await;
-        health.context("cannot reach this console, or it is older than release 0.4.0")?;
-
         let mut known = json!({ "name": "unknown" });
         for (name, value) in planned.as_object().into_iter().flatten() {
             if is_known(value) {
                 known[name] = value.clone();
             }
-        }
-        if known["shards"].as_u64() > Some(1) {
-            let is_supported = api.get(&["workloads"]).await?[0]["shards_max"].is_number();
-            ensure!(
-                is_supported,
-                "the console's release does not support shards; upgrade it"
-            );
-        }
-        if known["encrypted_disks"] == true {
-            let offers = api.get(&["workloads"]).await?;
-            ensure!(
-                offers[0]["can_be_encrypted"].is_boolean(),
-                "the console's release does not support encrypted_disks; upgrade it"
-            );
         }
         // The source may still have the standby that this service replaces.
         for name in pair::ORIGINS {
@@ -209,9 +191,7 @@ impl Resource for Service {
         }
         if let Some(id) = planned["standby_of"].as_str().filter(|id| !id.is_empty()) {
             let source = status::overview(api, id).await?;
-            let source =
-                source.with_context(|| format!("standby_of: no service has the ID {id:?}"))?;
-            pair::check_supported(&source)?;
+            source.with_context(|| format!("standby_of: no service has the ID {id:?}"))?;
         }
         if !known["plan"].is_null() {
             let request = api.request(Method::POST, &["service-checks"], None);
@@ -481,7 +461,6 @@ async fn finish_creation(api: &Api, service: &Json, state: &Json) -> anyhow::Res
     api.patch(&["services", id], &change).await?;
     status::running(api, id).await?;
     if pair::has_joined(state) {
-        pair::check_supported(&status::overview(api, id).await?.unwrap_or_default())?;
         status::shows(api, id, |now| now["standby"]["link_up"] == true).await?;
     }
 
