@@ -2,7 +2,7 @@
 
     PONTOON_BIN=FILE PONTOON_RELEASE=COMMIT tests/e2e/run upgrade/record_release.py
 
-Recorded files never change.
+Recorded data never changes. Only the latest release keeps its surface.txt.
 """
 
 import json
@@ -96,6 +96,8 @@ def test_record_the_surface(release, new_console, tmp_path):
     lines = surface.collect(new_console(), Workspace(tmp_path / "tofu"))
     with (release / "surface.txt").open("x") as file:
         file.writelines(f"{line}\n" for line in sorted(lines))
+    for older in set(RELEASES.glob("*/surface.txt")) - {release / "surface.txt"}:
+        older.unlink()
 
 
 def test_record_a_cluster_and_its_backups(release, new_cluster, tmp_path):

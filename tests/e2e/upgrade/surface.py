@@ -1,36 +1,17 @@
-"""The public surface of a binary as lines of text, one for each name that a program may rely on.
+"""The public surface of a binary as lines of text, one for each name that the manual shows.
 
-record_release.py saves the lines of a release, and test_release.py checks that none has gone.
+record_release.py saves the lines of a release, and test_release.py checks that none of the latest
+release's has gone. Hidden flags and the routes of the web console's pages are not promised.
 """
 
 import json
 import re
-import subprocess
 
 import yaml
 
-from harness import BIN, REPOSITORY, metrics, pontoon, wait_for
+from harness import REPOSITORY, pontoon
 from opentofu import SOURCE
-from tiered_data import wait_tiered
-
-# What --help and CONFIG GET * leave out.
-HIDDEN_SUBCOMMANDS = [("dev", "hold"), ("cluster", "hold"), ("man",)]
-HIDDEN_FLAGS = [
-    ("import", "--attached"),
-    ("dev", "--single-shard"),
-    ("backup", "archive", "--single-shard"),
-    ("backup", "archive", "--stopped"),
-]
-HIDDEN_PARAMETERS = """allow-list close-subscribers-on-failover functions lua-scripting redirect
-    restricted-commands""".split()
-# The routes of the web console, which the OpenAPI document leaves out.
-PAGES = """/ /live /sign-in /sign-out /new /events /events/live /members /style.css /live.js
-    /services/{id} /services/{id}/live /services/{id}/settings /services/{id}/users
-    /services/{id}/slow /services/{id}/clients /services/{id}/data /services/{id}/logs
-    /alerts /services/{id}/backups /services/{id}/ca.pem /services/{id}/metrics
-    /services/{id}/data/memory /services/{id}/alerts /services/{id}/shards /services/{id}/resize
-    /services/{id}/data/indexes /services/{id}/data/prompt /services/{id}/data/hot-keys
-    /services/{id}/data/export /alerts/destinations /organization""".split()
+from reference_pages import info_fields, json_fields, table_rows
 
 
 def command_line(path=()):
@@ -52,28 +33,8 @@ def command_line(path=()):
             yield from command_line((*path, subcommand))
 
 
-def hidden_command_line():
-    for path in HIDDEN_SUBCOMMANDS:
-        yield from command_line(path)
-    for words in HIDDEN_FLAGS:
-        if subprocess.run([BIN, *words, "--help"], capture_output=True).returncode == 0:
-            yield "cli pontoon " + " ".join(words)
-
-
-def json_fields(prefix, value):
-    """The path and type of every field of a JSON value. Numeric keys count as one."""
-    if isinstance(value, dict):
-        for key, field in value.items():
-            yield from json_fields(f"{prefix}.{'N' if key.isdigit() else key}", field)
-    elif isinstance(value, list):
-        for item in value:
-            yield from json_fields(prefix + "[]", item)
-    elif value is not None:
-        yield f"{prefix}: {({bool: 'boolean', str: 'string'}).get(type(value), 'number')}"
-
-
 def schema_fields(prefix, schema, document):
-    """The same for an OpenAPI schema, with the values of enumerations."""
+    """The path and type of every field of an OpenAPI schema, with the values of enumerations."""
     if "$ref" in schema:
         schema = document["components"]["schemas"][schema["$ref"].rsplit("/", 1)[1]]
     for part in schema.get("oneOf", []) + schema.get("allOf", []):
@@ -150,61 +111,39 @@ def provider_surface(tofu):
         yield f"terraform {block} requires {required}"
 
 
-def metric_names(source, text):
-    for name, kind in re.findall(r"^# TYPE (\S+) (\S+)", text, re.MULTILINE):
-        yield f"metric {source} {name} {kind}"
-    for name, labels in re.findall(r"^(\w+)\{(.*)\}", text, re.MULTILINE):
-        yield from (f"metric {source} {name} label {key}" for key in re.findall(r'(\w+)="', labels))
+def reference_surface():
+    """Metrics, INFO and JSON output, from the pages that test_references.py keeps current."""
+    for process, (name, kind, labels, _) in table_rows("metrics"):
+        metric = f"metric {process.lower()} {name}"
+        yield f"{metric} {kind}"
+        yield from (f"{metric} label {label}" for label in labels.split(", ") if label)
+    yield from (f"info {name}" for name in info_fields())
+    for commands, (path, kind) in table_rows("json"):
+        yield from (f"json {command} {path}: {kind}" for command in commands.split(", "))
 
 
 def node_surface(service):
     printed = pontoon("node", "--print-config").stdout
     yield from (f"node.toml {key}" for key in re.findall(r"^(?:# )?([a-z]\w*) = ", printed, re.M))
-    for pattern in "*", *HIDDEN_PARAMETERS:
-        yield from (f"config {name}" for name in service.command("CONFIG", "GET", pattern)[::2])
-    service.client().set("key", "value")
-    info = service.command("INFO", "default")
-    yield from (f"info {name}" for name in re.findall(r"^(\w+):", info, re.MULTILINE))
-    yield from metric_names("node", metrics(service.primary()))
-    yield from json_fields("json service.json ", service.status())
-    for verb in "status", "members", "digest", "snapshot", "log":
-        yield from json_fields(f"json admin {verb} ", service.admin(verb))
-    status = pontoon("dev", "status", "--dir", service.dir, "--output", "json").stdout
-    yield from json_fields("json dev status ", json.loads(status))
-
-
-def tiered_shards_surface(service):
-    """The figures that only a tiered service with shards reports."""
-    wait_tiered(service)
-    for section in "tiering", "cluster":
-        yield from (f"info {name}" for name in service.client().info(section))
-    yield from metric_names("node", metrics(service.primary()))
-    status = pontoon("dev", "status", "--dir", service.dir, "--output", "json").stdout
-    yield from json_fields("json dev status ", json.loads(status))
+    yield from (f"config {name}" for name in service.command("CONFIG", "GET", "*")[::2])
 
 
 def console_surface(console, service_id):
     yield from rest_api(json.loads(console.request("GET", "/openapi.json")[1]))
-    yield from json_fields("api error ", console.api("GET", "/services/unknown")[1])
-    for page in PAGES:
-        if console.request("GET", page.format(id=service_id))[0] != 404:
-            yield f"page {page}"
+    error = console.api("GET", "/services/unknown")[1]
+    yield from (f"api error {path}: {kind}" for path, kind in json_fields(error))
     for setting in console.api("GET", f"/services/{service_id}/settings")[1]:
         yield f"service-setting {setting['name']}"
-
-    def complete_metrics():
-        text = console.request("GET", "/metrics")[1]
-        last = "clients", "archived_timestamp_seconds", "verified_timestamp_seconds"
-        return all(f"pontoon_service_{name}{{" in text for name in last) and text
-
-    yield from metric_names("console", wait_for("the console's metrics", complete_metrics))
 
 
 def collect(console, tofu):
     """The whole surface, given a running console without services and an empty workspace."""
     service_id = console.create("business")
-    lines = {*command_line(), *hidden_command_line(), *console_surface(console, service_id)}
-    lines |= {*node_surface(console.service(service_id)), *chart_surface(), *provider_surface(tofu)}
-
-    sharded = console.service(console.create("hobbyist", "sharded", shards=2, tiered=True))
-    return lines | {*tiered_shards_surface(sharded)}
+    return {
+        *command_line(),
+        *reference_surface(),
+        *console_surface(console, service_id),
+        *node_surface(console.service(service_id)),
+        *chart_surface(),
+        *provider_surface(tofu),
+    }

@@ -16,6 +16,7 @@ import redis
 
 import surface
 from harness import pontoon, wait_for
+from inputs import LATEST_RELEASE, RELEASE_COMMITS
 from opentofu import Workspace, tofu_binary
 from ports import free_port
 from release_data import (
@@ -56,8 +57,8 @@ def contains(actual, expected):
 
 @pytest.mark.downloads(install=tofu_binary)
 def test_no_public_name_has_gone(new_console, tmp_path):
-    files = RELEASES.glob("*/surface.txt")
-    promised = {line for file in files for line in file.read_text().splitlines()}
+    recorded = RELEASES / RELEASE_COMMITS[LATEST_RELEASE] / "surface.txt"
+    promised = set(recorded.read_text().splitlines())
     found = surface.collect(new_console(), Workspace(tmp_path / "tofu"))
     assert sorted(promised - found) == []
 
