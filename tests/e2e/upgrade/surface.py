@@ -13,6 +13,10 @@ from harness import REPOSITORY, pontoon
 from opentofu import SOURCE
 from reference_pages import info_fields, json_fields, table_rows
 
+# The settings that the manual shows, and that CONFIG GET * leaves out.
+UNLISTED_PARAMETERS = """allow-list close-subscribers-on-failover functions lua-scripting redirect
+    restricted-commands""".split()
+
 
 def command_line(path=()):
     """Subcommands, flags, the values of enumerated flags, and environment variables."""
@@ -125,7 +129,8 @@ def reference_surface():
 def node_surface(service):
     printed = pontoon("node", "--print-config").stdout
     yield from (f"node.toml {key}" for key in re.findall(r"^(?:# )?([a-z]\w*) = ", printed, re.M))
-    yield from (f"config {name}" for name in service.command("CONFIG", "GET", "*")[::2])
+    for pattern in "*", *UNLISTED_PARAMETERS:
+        yield from (f"config {name}" for name in service.command("CONFIG", "GET", pattern)[::2])
 
 
 def console_surface(console, service_id):
