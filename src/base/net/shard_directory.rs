@@ -9,9 +9,6 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, ensure};
 use serde::{Deserialize, Serialize};
 
-use crate::tls::files::Pair;
-use crate::tls::peer::Files;
-
 /// The maximum number of shards in a service.
 pub const SHARDS_MAX: u16 = 16;
 /// The name under which a node looks for the file beside its peer CA, unless it is given a path.
@@ -38,8 +35,7 @@ pub struct Entry {
     pub replica_endpoint: Option<String>,
     /// The peer listeners of the data nodes.
     pub peers: Vec<String>,
-    /// The CA, certificate and key for admin sessions on those nodes, which only release 0.4.0
-    /// needs. They are empty unless a node of the service runs that release.
+    /// These three are unused, but a node of release 0.6.0 refuses a file that lacks them.
     pub ca: PathBuf,
     pub cert: PathBuf,
     pub key: PathBuf,
@@ -68,18 +64,5 @@ impl Directory {
     pub fn number_of(&self, cluster_id: &str) -> Option<u16> {
         let mut numbered = (0..).zip(&self.shards);
         numbered.find_map(|(number, entry)| (entry.cluster_id == cluster_id).then_some(number))
-    }
-}
-
-impl Entry {
-    /// The files for admin sessions on nodes of release 0.4.0, if the entry names any.
-    pub fn legacy_credentials(&self) -> Option<Files> {
-        (!self.key.as_os_str().is_empty()).then(|| Files {
-            ca: self.ca.clone(),
-            pair: Pair {
-                cert: self.cert.clone(),
-                key: self.key.clone(),
-            },
-        })
     }
 }
