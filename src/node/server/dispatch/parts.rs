@@ -312,7 +312,8 @@ impl Request<'_> {
     ) -> Result<DispatchResult, Stop> {
         let shard = Ownership::of(&self.core.ks.system).map_or(0, |own| own.number);
         let mut reply = ReplyBuffer::new(self.proto);
-        reply.array(step.ops.len() + usize::from(step.clock.is_some()) + 2);
+        // The reading and both halves of the receipt accompany the replies of the operations.
+        reply.array(step.ops.len() + 3);
         reply.bulk(&wire::receipt_head(shard, part.has_changes(), part.ticket));
         reply.adopt(output.replies.take());
 
