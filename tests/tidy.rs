@@ -153,7 +153,7 @@ struct Ratchet {
     good_example: &'static str,
 }
 
-const RATCHETS: [Ratchet; 3] = [
+const RATCHETS: [Ratchet; 2] = [
     Ratchet {
         advice: "add to the command's declaration instead of testing its name",
         lines_max: 28,
@@ -167,13 +167,6 @@ const RATCHETS: [Ratchet; 3] = [
         matches: has_string_error,
         bad_example: "fn parse() -> Result<Vec<u8>, String> {",
         good_example: "fn parse() -> Result<BTreeMap<u8, String>> {",
-    },
-    Ratchet {
-        advice: "give the core a type of its own instead of an `ext` trait",
-        lines_max: 59,
-        matches: |line| line.contains("::ext::"),
-        bad_example: "use pontoon_engine::ext::EngineExt;",
-        good_example: "use crate::text::Reader;",
     },
 ];
 

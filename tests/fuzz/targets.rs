@@ -12,7 +12,6 @@ use pontoon_keyspace::rdb::{self, payload};
 use pontoon_keyspace::types::Limits;
 use pontoon_resp::glob;
 use pontoon_resp::{Parser, Proto, ReplyBuffer, parse_value};
-use pontoon_script::ext::VmExt;
 use pontoon_script::{Ended, Host, Run, Vm};
 use pontoon_wal::record::{self, Found};
 

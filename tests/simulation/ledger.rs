@@ -9,7 +9,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
-use pontoon_engine::ext::EngineStateExt;
 use pontoon_engine::{EngineState, Role};
 use pontoon_keyspace::Keys;
 

@@ -10,7 +10,6 @@ pub mod clock;
 pub mod data_dir;
 pub mod delete_scheduler;
 pub mod disk_space;
-mod extension;
 pub mod fault_injection;
 pub mod fs;
 pub mod ids;

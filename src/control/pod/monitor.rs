@@ -12,7 +12,6 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use tokio::time::{Instant, sleep, timeout};
 
-use pontoon_engine::ext::EngineExt;
 use pontoon_kube::launch::Restored;
 use pontoon_kube::names::PROBE_PORT;
 use pontoon_raft::group::Group;

@@ -16,7 +16,6 @@ use tokio::time::{sleep, timeout};
 use pontoon_common::background::SimulatedLatency;
 use pontoon_common::clock::Clock;
 use pontoon_config as config;
-use pontoon_engine::ext::EngineExt;
 use pontoon_kube::launch::Origin;
 use pontoon_kube::names::{GUEST_PORT, PROBE_PORT};
 use pontoon_net::transport::{BoxFuture, Dial, Listen};

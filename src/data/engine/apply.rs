@@ -104,7 +104,7 @@ impl EngineState {
     }
 
     /// Advances the applied position past a Raft-internal entry (blank or membership).
-    pub(crate) fn apply_internal(&mut self, index: u64, term: u64) -> Applied {
+    pub fn apply_internal(&mut self, index: u64, term: u64) -> Applied {
         self.applied = (index, term);
         self.remember_digest();
         self.unchanged()
@@ -366,14 +366,14 @@ impl EngineState {
 
     /// Whether some, but not all, log entries of a multi-part batch have been applied. The batch
     /// takes effect only with its last entry.
-    pub(crate) fn has_partial_batch(&self) -> bool {
+    pub fn has_partial_batch(&self) -> bool {
         !self.applied_log.parts.is_empty()
     }
 
     /// Whether an entry is expensive to apply even if it is short. That is the case if it is not a
     /// batch, forces a rollback, or touches more than `bytes` of data, as COPY or a SETRANGE at a
     /// large offset can.
-    pub(crate) fn is_expensive(&self, bytes: u64, payload: &[u8]) -> bool {
+    pub fn is_expensive(&self, bytes: u64, payload: &[u8]) -> bool {
         let Ok(Entry::Batch(header, mutations)) = decode(payload) else {
             return true;
         };
@@ -417,7 +417,7 @@ impl EngineState {
     }
 
     /// Whether this node is the leader and has applied the entry that opens its epoch.
-    pub(crate) fn is_serving(&self) -> bool {
+    pub fn is_serving(&self) -> bool {
         self.is_primary() && !self.runs_early()
     }
 

@@ -31,7 +31,6 @@ mod data_limit;
 pub mod defrag;
 pub mod durability;
 pub mod evictor;
-pub mod ext;
 mod field_expiry;
 pub mod garbage;
 mod group_commit;
@@ -263,7 +262,7 @@ impl Engine {
     }
 
     /// Like [`Engine::locked`], but returns `None` after a short timeout.
-    pub(crate) async fn lock_with_timeout(&self) -> Option<Guard<'_>> {
+    pub async fn lock_with_timeout(&self) -> Option<Guard<'_>> {
         tokio::time::timeout(SHORT_LOCK_TIMEOUT, self.locked())
             .await
             .ok()
@@ -287,24 +286,24 @@ impl Engine {
 
     /// Whether sessions are paused for a switchover, a data reload or the start of a slow script.
     /// If so, `waker` is woken when the pause ends.
-    pub(crate) fn is_paused(&self, waker: &Waker) -> bool {
+    pub fn is_paused(&self, waker: &Waker) -> bool {
         self.pause.register_if_active(waker) || self.settling.register_if_active(waker)
     }
 
     /// Whether a slow script holds the lock. If so, `waker` is woken when the script ends.
-    pub(crate) fn is_locked_by_script(&self, waker: &Waker) -> bool {
+    pub fn is_locked_by_script(&self, waker: &Waker) -> bool {
         self.long.register_if_active(waker)
     }
 
     /// Whether the pending batch is full because the log cannot keep up with writes. If so, `waker`
     /// is woken when requests may run again.
-    pub(crate) fn is_log_behind(&self, waker: &Waker) -> bool {
+    pub fn is_log_behind(&self, waker: &Waker) -> bool {
         self.crowded.register_if_active(waker)
     }
 
     /// Blocks until all executed commands have committed, for at most `COMMIT_WAIT_MAX`. Sessions
     /// must be paused.
-    pub(crate) fn wait_for_commits(&self) {
+    pub fn wait_for_commits(&self) {
         let waker = thread_waker();
         let deadline = Instant::now() + COMMIT_WAIT_MAX;
         while let Some(left) = deadline.checked_duration_since(Instant::now()) {
@@ -320,7 +319,7 @@ impl Engine {
 
     /// Aborts a slow script that is running or about to start, because this node has lost
     /// leadership and the script's writes will be rolled back.
-    pub(crate) fn abort_script(&self) {
+    pub fn abort_script(&self) {
         let era = self.era();
         if self.leading() {
             self.ended_era.store(era, Ordering::SeqCst);
@@ -343,7 +342,7 @@ impl Engine {
 
     /// Whether [`Engine::abort_script`] was called in the current epoch, so that scripts must abort
     /// and roll back.
-    pub(crate) fn scripts_aborted(&self) -> bool {
+    pub fn scripts_aborted(&self) -> bool {
         self.ended_era.load(Ordering::SeqCst) == self.era()
     }
 
@@ -376,7 +375,7 @@ impl Engine {
     }
 
     /// Subscribes to changes of [`Engine::leading`].
-    pub(crate) fn watch_role(&self) -> watch::Receiver<bool> {
+    pub fn watch_role(&self) -> watch::Receiver<bool> {
         self.leading_sender.subscribe()
     }
 

@@ -26,7 +26,7 @@ impl EngineState {
 
     /// Queues the commands recorded since the last call, to be sent to Redis replicas after the
     /// commit. If `atomic` is set, several commands are wrapped in MULTI and EXEC.
-    pub(crate) fn propagate_recorded(&mut self, atomic: bool) {
+    pub fn propagate_recorded(&mut self, atomic: bool) {
         if self.record.is_empty() {
             return;
         }

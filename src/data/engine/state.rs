@@ -301,7 +301,7 @@ impl EngineState {
 
     /// Returns the number of the latest batch that is executed but not yet committed, if there is
     /// one.
-    pub(crate) fn last_uncommitted_batch(&self) -> Option<u64> {
+    pub fn last_uncommitted_batch(&self) -> Option<u64> {
         if self.pending.is_empty() && !self.proposals.is_forced {
             self.in_flight.back().map(|b| b.batch)
         } else {
@@ -344,7 +344,7 @@ impl EngineState {
     }
 
     /// Returns a savepoint in the pending batch, for [`EngineState::rollback`].
-    pub(crate) fn savepoint(&self) -> Savepoint {
+    pub fn savepoint(&self) -> Savepoint {
         Savepoint {
             appended: self.logging.pending.bytes.len(),
             ..self.pending.mark(self.ks.next_gen(), self.record.len())
@@ -416,7 +416,7 @@ impl EngineState {
     }
 
     /// Whether this node executes commands as the primary.
-    pub(crate) fn is_primary(&self) -> bool {
+    pub fn is_primary(&self) -> bool {
         matches!(self.role, Role::Leading { .. })
     }
 }

@@ -9,7 +9,6 @@ mod bits;
 mod context;
 mod convert;
 mod error;
-pub mod ext;
 mod flags;
 mod interrupt;
 mod json;

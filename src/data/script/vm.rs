@@ -157,7 +157,7 @@ impl Vm {
     ///
     /// # Errors
     /// Fails if the sandbox cannot be built.
-    pub(crate) fn start(kill: Arc<AtomicBool>) -> Result<Vm, LoadError> {
+    pub fn start(kill: Arc<AtomicBool>) -> Result<Vm, LoadError> {
         let mut state = State::new(Context::new(kill));
         let sandbox = enter(&mut state, None, Sandbox::build);
         Ok(Vm {
@@ -208,7 +208,7 @@ impl Vm {
     /// # Errors
     /// Fails with Lua's error message if the script has a syntax error, is too large, or does not
     /// fit in memory.
-    pub(crate) fn compile_script(&self, code: &[u8]) -> Result<Script, LoadError> {
+    pub fn compile_script(&self, code: &[u8]) -> Result<Script, LoadError> {
         self.with_memory_limit(|state| compile(state, code, SCRIPT_CHUNK))
             .map_err(LoadError::CompileScript)
     }
@@ -218,7 +218,7 @@ impl Vm {
     /// # Errors
     /// Fails if the library does not compile, raises an error (including one from
     /// `redis.register_function`), or runs longer than `time`.
-    pub(crate) fn register_library(
+    pub fn register_library(
         &self,
         code: &[u8],
         time: Duration,

@@ -12,7 +12,6 @@ use std::time::Duration;
 use openraft::rt::WatchReceiver as _;
 use tonic::{Request, Response, Status};
 
-use pontoon_engine::ext::EngineStateExt;
 use pontoon_engine::{Engine, EngineState, Role, evictor, tiering};
 use pontoon_keyspace::evict::hints::{self, Batch, Cursor, Hint, Tuning};
 use pontoon_proto::access_hints_client::AccessHintsClient;

@@ -15,7 +15,6 @@ use tonic::{Response, Status};
 
 use pontoon_common::background;
 use pontoon_common::transfer::{BYTES_HEADER, DATA_BYTES_HEADER, DATA_LIMIT_HEADER};
-use pontoon_engine::ext::EngineExt;
 use pontoon_engine::tiering;
 use pontoon_proto::snapshot_chunk::Part;
 use pontoon_proto::{BaseHeader, LogEntries, LogEntry, SnapshotChunk};

@@ -20,7 +20,6 @@ use openraft::rt::WatchReceiver as _;
 use tokio::sync::OwnedMutexGuard;
 
 use pontoon_engine::command::ctx::DataAccess;
-use pontoon_engine::ext::{EngineExt, EngineStateExt};
 use pontoon_engine::{EngineState, region};
 use pontoon_keyspace::SystemTables;
 use pontoon_keyspace::mutation::{Mutation, version};

@@ -24,7 +24,6 @@ use tokio::sync::Notify;
 use pontoon_common::clock::Clock;
 use pontoon_common::disk_space::Space;
 use pontoon_common::{background, memory};
-use pontoon_engine::ext::{EngineExt, EngineStateExt};
 use pontoon_engine::{Engine, Role};
 use pontoon_store::Store;
 use pontoon_wal::Log;

@@ -5,7 +5,6 @@
 
 use pontoon_engine::EngineState;
 use pontoon_engine::command::ctx::DataAccess;
-use pontoon_engine::ext::EngineStateExt;
 use pontoon_keyspace::SystemTables;
 use pontoon_keyspace::mutation::Mutation;
 use pontoon_keyspace::system::Table;

@@ -14,7 +14,6 @@ use tokio::time::Instant;
 
 use pontoon_common::fault_injection;
 use pontoon_engine::durability;
-use pontoon_engine::ext::EngineExt;
 use pontoon_proto::ExtentRequest;
 
 use super::group::Group;

@@ -13,7 +13,6 @@ use std::collections::BTreeSet;
 use openraft::RaftMetrics;
 
 use pontoon_common::disk_space::Space;
-use pontoon_engine::ext::EngineExt;
 
 use super::group::Group;
 use super::types::{Config, NodeId};

@@ -8,7 +8,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use pontoon_engine::durability;
-use pontoon_engine::ext::EngineStateExt;
 
 use super::group::Group;
 

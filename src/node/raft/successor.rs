@@ -10,7 +10,6 @@ use futures_util::future::join_all;
 use openraft::rt::WatchReceiver as _;
 use tokio::time::timeout;
 
-use pontoon_engine::ext::EngineExt;
 use pontoon_engine::indexes;
 use pontoon_proto::IndexProgressRequest;
 use pontoon_proto::standby_progress_client::StandbyProgressClient;

@@ -12,7 +12,6 @@ use std::time::Duration;
 
 use pontoon_common::memory;
 use pontoon_engine::command::Settings;
-use pontoon_engine::ext::EngineExt;
 
 use super::Server;
 use super::clients::{Client, Clients};

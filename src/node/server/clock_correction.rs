@@ -12,7 +12,6 @@ use anyhow::{anyhow, ensure};
 use pontoon_common::disk_space::Space;
 use pontoon_engine::clock::{self, ClusterClock};
 use pontoon_engine::command::CommandError;
-use pontoon_engine::ext::EngineStateExt;
 use pontoon_engine::{EngineState, durability, region};
 
 use crate::dispatch::DISK_FULL;

@@ -31,7 +31,6 @@ use tokio::sync::oneshot;
 
 use pontoon_engine::command::blocking::{self, BlockedReply, ReplySlot, UnservedRequest};
 use pontoon_engine::command::table::CommandId;
-use pontoon_engine::ext::{EngineExt, EngineStateExt};
 use pontoon_engine::indexes;
 use pontoon_keyspace::types::Seed;
 use pontoon_net::transport::Stream;

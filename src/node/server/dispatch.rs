@@ -47,7 +47,6 @@ use pontoon_engine::budget;
 use pontoon_engine::command::acl::Denied;
 use pontoon_engine::command::table::{self, Control, Flags, Properties, Spec};
 use pontoon_engine::command::{Args, CommandError};
-use pontoon_engine::ext::EngineStateExt;
 use pontoon_engine::{EngineState, Role, region};
 use pontoon_resp::{Proto, ReplyBuffer, number};
 

@@ -14,7 +14,6 @@ use serde::{Deserialize, Serialize};
 use pontoon_engine::EngineState;
 use pontoon_engine::command::acl::{User, durability_of};
 use pontoon_engine::durability::{self, Durability};
-use pontoon_engine::ext::EngineStateExt;
 
 use crate::clients::Client;
 use crate::{Server, Session};

@@ -8,7 +8,6 @@ use std::time::{Duration, Instant};
 use pontoon_common::background;
 use pontoon_engine::command::acl::Users;
 use pontoon_engine::command::batch::Event;
-use pontoon_engine::ext::EngineStateExt;
 
 use crate::dispatch::wall_us;
 use crate::{Server, commands};

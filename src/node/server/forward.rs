@@ -26,7 +26,6 @@ use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use pontoon_engine::command::tracking::Options;
-use pontoon_engine::ext::{EngineExt, EngineStateExt};
 use pontoon_net::transport::Stream;
 use pontoon_resp::Proto;
 

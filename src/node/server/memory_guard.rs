@@ -19,7 +19,6 @@ use pontoon_common::background;
 use pontoon_common::memory::pressure::{self, CRITICAL, Round};
 use pontoon_common::memory::{self, STEP};
 use pontoon_engine::command::tracking;
-use pontoon_engine::ext::{EngineExt, EngineStateExt};
 
 use crate::Server;
 use crate::clients::footprint::CONNECTION_BYTES;

@@ -28,7 +28,6 @@ use pontoon_common::telemetry;
 use pontoon_engine::clock::ClusterClock;
 use pontoon_engine::command::table;
 use pontoon_engine::durability::{self, Durability};
-use pontoon_engine::ext::EngineExt;
 use pontoon_engine::lock_times::{self, Holds};
 use pontoon_engine::{EngineState, Guard, Role, indexes, region, tiering, transactions};
 use pontoon_keyspace::evict::{self, Estimate};

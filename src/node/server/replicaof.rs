@@ -31,7 +31,6 @@ use tokio::sync::{Semaphore, watch};
 use pontoon_engine::command::ctx::DataAccess;
 use pontoon_engine::command::table::{Flags, Properties, Spec};
 use pontoon_engine::command::{CommandError, Ctx};
-use pontoon_engine::ext::{EngineExt, EngineStateExt};
 use pontoon_engine::{EngineState, region};
 use pontoon_keyspace::mutation::Mutation;
 use pontoon_keyspace::system::Table;

@@ -46,7 +46,6 @@ use pontoon_engine::EngineState;
 use pontoon_engine::command::CommandError;
 use pontoon_engine::command::blocking::ReplySlot;
 use pontoon_engine::command::propagate::Unit;
-use pontoon_engine::ext::EngineStateExt;
 use pontoon_keyspace::locks::Locks;
 use pontoon_resp::put_request;
 

@@ -13,7 +13,6 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use pontoon_engine::command::blocking::{self, Block, Kind, ReplySlot};
-use pontoon_engine::ext::EngineStateExt;
 use pontoon_engine::{EngineState, Outcome, apply, single};
 use pontoon_resp::ReplyBuffer;
 

@@ -13,7 +13,6 @@ use std::time::{Duration, Instant};
 
 use pontoon_engine::EngineState;
 use pontoon_engine::clock::ClusterClock;
-use pontoon_engine::ext::EngineStateExt;
 use pontoon_engine::region::{self, Role};
 use pontoon_keyspace::region::{Following, Pairing, Stage};
 use pontoon_raft::region_source;

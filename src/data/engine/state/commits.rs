@@ -66,7 +66,7 @@ impl EngineState {
     }
 
     /// Registers `waker` to be woken when `batch` commits or this node stops leading.
-    pub(crate) fn wake_on_commit(&mut self, batch: u64, waker: &Waker) {
+    pub fn wake_on_commit(&mut self, batch: u64, waker: &Waker) {
         let wakers = self.commits.waiters.entry(batch).or_default();
         // Checking every waker would be quadratic, and a duplicate wakeup is harmless.
         let mut last = wakers.iter().rev().take(WAKERS_COMPARED);

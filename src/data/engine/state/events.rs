@@ -44,7 +44,7 @@ pub fn count_since(state: &mut EngineState, savepoint: &Savepoint) {
 
 impl EngineState {
     /// Sets the callback that receives committed events.
-    pub(crate) fn set_event_sink(&mut self, sink: EventSink) {
+    pub fn set_event_sink(&mut self, sink: EventSink) {
         self.events.sink = Some(sink);
     }
 
@@ -64,7 +64,7 @@ impl EngineState {
     ///
     /// Events without mutations need no log entry. They are delivered after the last batch in
     /// flight or, if there is none, when the lock is released and the lease is valid.
-    pub(crate) fn schedule_events(&mut self) -> u64 {
+    pub fn schedule_events(&mut self) -> u64 {
         self.flush_invalidations(self.pending.mutations.is_empty());
         if self.pending.events.is_empty() {
             return 0;

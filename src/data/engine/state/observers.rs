@@ -41,7 +41,7 @@ impl EngineState {
     }
 
     /// Sets the password of the `default` user from this node's configuration.
-    pub(crate) fn set_default_password(&mut self, password: &[u8]) {
+    pub fn set_default_password(&mut self, password: &[u8]) {
         self.users = Users::new(Operator::new(password));
         self.observers.reported_users = self.users.clone();
     }
@@ -72,7 +72,7 @@ impl EngineState {
     /// Calls the `on_settings` callback if the replicated settings have changed. The old settings
     /// remain in effect while data is loading.
     #[inline]
-    pub(crate) fn refresh_settings(&mut self) {
+    pub fn refresh_settings(&mut self) {
         let version = self.ks.system.table(Table::Settings).version();
         if version == self.observers.reported_settings_version
             || self.role == Role::Loading

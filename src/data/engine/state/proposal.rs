@@ -63,7 +63,7 @@ impl EngineState {
     }
 
     /// Records a SAVE or BGSAVE.
-    pub(crate) fn record_save(&mut self) {
+    pub fn record_save(&mut self) {
         self.proposals.changes_at_save = self.executed();
     }
 
@@ -75,19 +75,19 @@ impl EngineState {
 
     /// Forces a proposal of the pending batch, even if it is empty, and returns its number. Without
     /// a lease, a read waits for that commit to confirm leadership.
-    pub(crate) fn force_proposal(&mut self) -> u64 {
+    pub fn force_proposal(&mut self) -> u64 {
         self.proposals.is_forced = true;
         self.pending.batch
     }
 
     /// The number of mutations in the pending batch.
-    pub(crate) fn pending_changes(&self) -> u64 {
+    pub fn pending_changes(&self) -> u64 {
         self.pending.count
     }
 
     /// The size of the pending batch in bytes, including its rows, its undo records with the old
     /// values, and messages that may be waiting for a commit.
-    pub(crate) fn pending_bytes(&self) -> usize {
+    pub fn pending_bytes(&self) -> usize {
         let messages = self.events.bytes + self.logging.pending.bytes.len();
         self.pending.bytes() + retained_bytes(&self.pending.effects) + messages
     }
@@ -95,7 +95,7 @@ impl EngineState {
     /// Whether the pending batch has exceeded its size limit, and so must be proposed before more
     /// commands execute.
     #[inline]
-    pub(crate) fn is_batch_full(&self) -> bool {
+    pub fn is_batch_full(&self) -> bool {
         self.pending_bytes() > memory::pending_bytes_max()
     }
 
@@ -157,17 +157,17 @@ impl EngineState {
     }
 
     /// Enables group commit, which pays off only when the log is replicated.
-    pub(crate) fn set_group_commit(&mut self, on: bool) {
+    pub fn set_group_commit(&mut self, on: bool) {
         self.proposals.group_commit.set_enabled(on);
     }
 
     /// Sets whether CPU time limits this node, so that larger batches pay off.
-    pub(crate) fn set_cpu_bound(&mut self, is_cpu_bound: bool) {
+    pub fn set_cpu_bound(&mut self, is_cpu_bound: bool) {
         self.proposals.group_commit.set_cpu_bound(is_cpu_bound);
     }
 
     /// How long the pending batch may wait for more writes, or `None` if it is not held back.
-    pub(crate) fn proposal_delay(&self) -> Option<Duration> {
+    pub fn proposal_delay(&self) -> Option<Duration> {
         if self.is_deferred() {
             return Some(self.async_writes.deferral_left(self.boottime_us()));
         }
@@ -176,7 +176,7 @@ impl EngineState {
 
     /// Stops holding back the pending batch, after the time from [`Self::proposal_delay`] has
     /// passed.
-    pub(crate) fn end_proposal_delay(&mut self) {
+    pub fn end_proposal_delay(&mut self) {
         self.end_deferral();
         self.proposals
             .group_commit

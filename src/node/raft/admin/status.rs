@@ -5,7 +5,6 @@
 use std::collections::BTreeSet;
 
 use pontoon_common::disk_space::Space;
-use pontoon_engine::ext::EngineExt;
 use pontoon_engine::{EngineState, Role, indexes, tiering};
 use pontoon_keyspace::SystemTables;
 use pontoon_keyspace::evict::Policy;

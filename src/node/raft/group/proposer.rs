@@ -19,7 +19,6 @@ use openraft::rt::{Instant as _, WatchReceiver as _};
 use tokio::sync::{Notify, Semaphore};
 
 use pontoon_common::{background, fault_injection};
-use pontoon_engine::ext::{EngineExt, EngineStateExt};
 use pontoon_engine::{EngineState, Proposal, proposers};
 
 use super::Group;

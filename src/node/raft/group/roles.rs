@@ -13,8 +13,6 @@ use openraft::rt::{WatchReceiver as _, WatchSender as _};
 use openraft::type_config::TypeConfigExt as _;
 use tokio::sync::watch;
 
-use pontoon_engine::ext::EngineExt;
-
 use super::Group;
 use crate::types::Config;
 

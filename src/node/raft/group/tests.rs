@@ -19,7 +19,6 @@ use pontoon_common::data_dir::claim;
 use pontoon_engine::Outcome;
 use pontoon_engine::command::Settings;
 use pontoon_engine::command::ctx::DataAccess;
-use pontoon_engine::ext::EngineStateExt;
 use pontoon_keyspace::mutation::{Mutation, version};
 use pontoon_keyspace::system::Table;
 use pontoon_keyspace::types::Seed;

@@ -10,7 +10,6 @@ use bytes::Bytes;
 use openraft::EntryPayload;
 
 use pontoon_common::background;
-use pontoon_engine::ext::EngineStateExt;
 use pontoon_engine::tiering::{self, EntryWait};
 use pontoon_engine::{Applied, ApplyError, Engine, EngineState, Guard, Role};
 use pontoon_keyspace::{Freed, Garbage, lazyfree};

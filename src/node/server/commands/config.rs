@@ -21,7 +21,6 @@ use pontoon_common::rlimit::client_files;
 use pontoon_engine::command::ctx::DataAccess;
 use pontoon_engine::command::help;
 use pontoon_engine::command::{Args, CommandError, quoted};
-use pontoon_engine::ext::EngineStateExt;
 use pontoon_engine::{EngineState, evictor, tiering};
 use pontoon_keyspace::SystemTables;
 use pontoon_keyspace::evict;

@@ -13,7 +13,6 @@ use pontoon_engine::command::args::is;
 use pontoon_engine::command::ctx::DataAccess;
 use pontoon_engine::command::help;
 use pontoon_engine::command::{Args, CommandError, quoted};
-use pontoon_engine::ext::EngineStateExt;
 use pontoon_keyspace::SystemTables;
 use pontoon_keyspace::mutation::Mutation;
 use pontoon_keyspace::rdb;

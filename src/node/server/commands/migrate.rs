@@ -23,7 +23,6 @@ use pontoon_engine::command::ctx::DataAccess;
 use pontoon_engine::command::hash::LiveHash;
 use pontoon_engine::command::settings::notify;
 use pontoon_engine::command::{Args, CommandError, Cursor};
-use pontoon_engine::ext::EngineStateExt;
 use pontoon_engine::{Engine, durability};
 use pontoon_keyspace::clock_offset::ClockOffset;
 use pontoon_keyspace::mutation::Mutation;

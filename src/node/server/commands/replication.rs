@@ -4,7 +4,6 @@
 use std::sync::atomic::Ordering::Relaxed;
 
 use pontoon_engine::command::{Args, CommandError, args, quoted};
-use pontoon_engine::ext::EngineStateExt;
 use pontoon_engine::{region, tiering};
 use pontoon_keyspace::mutation::Mutation;
 use pontoon_keyspace::shard::Ownership;

@@ -6,7 +6,6 @@ use pontoon_engine::command::blocking::timeout_ms;
 use pontoon_engine::command::help;
 use pontoon_engine::command::table::MODULES;
 use pontoon_engine::command::{Args, CommandError, args};
-use pontoon_engine::ext::EngineStateExt;
 use pontoon_resp::ReplyBuffer;
 
 use super::cluster::split;

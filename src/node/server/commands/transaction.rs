@@ -12,7 +12,6 @@ use pontoon_engine::EngineState;
 use pontoon_engine::budget::transactions;
 use pontoon_engine::command::table::{self, Spec};
 use pontoon_engine::command::{Args, CommandError};
-use pontoon_engine::ext::EngineStateExt;
 use pontoon_resp::ReplyBuffer;
 
 use crate::dispatch::{self, Abort, Exec, Handler, lent_memory, slots};

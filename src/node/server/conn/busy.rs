@@ -14,7 +14,6 @@ use super::Conn;
 use crate::dispatch::Internal;
 use crate::limits::COMMANDS_PER_TURN_MAX;
 use crate::scripts::busy;
-use pontoon_engine::ext::EngineExt;
 
 impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
     /// Takes the session and the reply back from the slow-script worker, if the worker has finished

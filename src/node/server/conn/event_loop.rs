@@ -11,7 +11,6 @@ use tokio::io::{AsyncRead, AsyncWrite};
 
 use pontoon_common::memory::pressure;
 use pontoon_engine::command::table::Properties;
-use pontoon_engine::ext::EngineExt;
 
 use super::intake::{Admission, Backlog};
 use super::{Conn, Event, Need};

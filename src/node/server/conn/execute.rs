@@ -37,7 +37,6 @@ use pontoon_common::memory::{Credit, pressure};
 use pontoon_engine::EngineState;
 use pontoon_engine::command::batch::Savepoint;
 use pontoon_engine::command::{Args, blocking, table};
-use pontoon_engine::ext::EngineStateExt;
 use pontoon_engine::indexes;
 use pontoon_engine::lock_times::{self, Cause};
 use pontoon_engine::tiering::Readiness;

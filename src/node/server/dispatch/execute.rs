@@ -18,7 +18,6 @@ use pontoon_engine::command::blocking::{self, Block, BlockedReply, ReplySlot, Wa
 use pontoon_engine::command::ctx::Stats;
 use pontoon_engine::command::table::{CommandId, Control, Flags, Spec};
 use pontoon_engine::command::{self, Args, CommandError, Ctx, tracking};
-use pontoon_engine::ext::EngineStateExt;
 use pontoon_engine::propagate::record_command;
 use pontoon_engine::state::events;
 use pontoon_engine::{EngineState, budget, command_log, indexes, tiering};

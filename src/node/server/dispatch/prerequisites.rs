@@ -10,7 +10,6 @@ use std::time::{Duration, Instant};
 
 use pontoon_engine::command::CommandError;
 use pontoon_engine::command::args::{int, is};
-use pontoon_engine::ext::EngineStateExt;
 
 use super::{Delay, DispatchResult, Request, Stop, postpone};
 use crate::shards::{self, Shards, scripts};

@@ -13,7 +13,6 @@ use pontoon_engine::command::batch::Event;
 use pontoon_engine::command::table::{Control, Spec, Unknown};
 use pontoon_engine::command::tracking::Invalidation;
 use pontoon_engine::command::{Args, CommandError};
-use pontoon_engine::ext::EngineStateExt;
 use pontoon_resp::ReplyBuffer;
 
 use super::{DispatchResult, REPLIED, begin_transaction};

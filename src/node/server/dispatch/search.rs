@@ -12,7 +12,6 @@ use pontoon_engine::EngineState;
 use pontoon_engine::command::blocking::ReplySlot;
 use pontoon_engine::command::table::{Flags, Spec};
 use pontoon_engine::command::{Args, CommandError};
-use pontoon_engine::ext::EngineStateExt;
 use pontoon_engine::indexes::{self, Caller, Query, RETRY_INTERVAL, Step};
 use pontoon_resp::ReplyBuffer;
 

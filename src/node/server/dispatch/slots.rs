@@ -19,7 +19,6 @@ use pontoon_common::fault_injection;
 use pontoon_engine::command::generic::destination_database;
 use pontoon_engine::command::table::{self, Control, Flags, Properties, Routing, Spec};
 use pontoon_engine::command::{Args, CommandError};
-use pontoon_engine::ext::EngineStateExt;
 use pontoon_engine::shard::{MOVING, OTHER_DATABASE, check_database};
 use pontoon_engine::{EngineState, indexes, region};
 use pontoon_keyspace::shard::{Ownership, Phase};

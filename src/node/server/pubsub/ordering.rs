@@ -18,7 +18,6 @@ use tokio::sync::oneshot;
 
 use pontoon_engine::EngineState;
 use pontoon_engine::command::batch::Event;
-use pontoon_engine::ext::EngineStateExt;
 use pontoon_engine::state::events;
 
 use super::{Kind, Maps, PubSub, State, Subscription};

@@ -18,7 +18,6 @@ use pontoon_engine::clock::ClusterClock;
 use pontoon_engine::command::CommandError;
 use pontoon_engine::command::ctx::DataAccess;
 use pontoon_engine::command::table::{self, Flags, Spec};
-use pontoon_engine::ext::EngineStateExt;
 use pontoon_engine::{EngineState, tiering};
 use pontoon_keyspace::SystemTables;
 use pontoon_keyspace::mutation::Mutation;

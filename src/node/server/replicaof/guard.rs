@@ -14,7 +14,6 @@ use anyhow::{anyhow, bail, ensure};
 use pontoon_common::memory;
 use pontoon_engine::command::CommandError;
 use pontoon_engine::command::table::Flags;
-use pontoon_engine::ext::EngineStateExt;
 use pontoon_engine::tiering;
 use pontoon_engine::{self as engine, EngineState, Guard, Outcome};
 

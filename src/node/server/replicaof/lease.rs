@@ -15,7 +15,6 @@ use pontoon_engine::EngineState;
 use pontoon_engine::command::args::is;
 use pontoon_engine::command::ctx::DataAccess;
 use pontoon_engine::command::{Args, CommandError};
-use pontoon_engine::ext::EngineStateExt;
 use pontoon_keyspace::mutation::Mutation;
 use pontoon_keyspace::system::Table;
 use pontoon_keyspace::{IMPORT_LEASE, SystemTables};

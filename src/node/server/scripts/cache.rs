@@ -16,7 +16,6 @@ use pontoon_engine::command::CommandError;
 use pontoon_keyspace::system::Table;
 use pontoon_keyspace::{System, SystemTables};
 use pontoon_resp as resp;
-use pontoon_script::ext::VmExt;
 use pontoon_script::{
     BAD_NAME, Registered, Script, ScriptFlags, Vm, collect_garbage, compiled_bytes, is_name,
 };

@@ -6,7 +6,6 @@ use std::time::Instant;
 use pontoon_common::memory::pressure;
 use pontoon_engine::command::batch::Savepoint;
 use pontoon_engine::command::{Args, CommandError};
-use pontoon_engine::ext::{EngineExt, EngineStateExt};
 use pontoon_resp::ReplyBuffer;
 use pontoon_script::{Ended, Run, Script, ScriptFlags, seed_random};
 

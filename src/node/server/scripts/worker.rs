@@ -8,7 +8,6 @@ use smallvec::SmallVec;
 use tokio::sync::oneshot;
 
 use pontoon_common::limits::THREAD_STACK_LEN;
-use pontoon_engine::ext::{EngineExt, EngineStateExt};
 use pontoon_engine::lock_times::{self, Cause};
 use pontoon_resp::{Proto, ReplyBuffer};
 

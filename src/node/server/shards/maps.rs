@@ -17,7 +17,6 @@ use tokio::time::{Instant, sleep, timeout};
 
 use pontoon_common::fault_injection;
 use pontoon_engine::command::CommandError;
-use pontoon_engine::ext::EngineStateExt;
 use pontoon_engine::{Engine, EngineState, Guard, durability, region, shard, transactions};
 use pontoon_keyspace::SystemTables;
 use pontoon_keyspace::mutation::version;

@@ -34,7 +34,6 @@ use tokio::time::Instant;
 
 use pontoon_common::{backoff, fault_injection};
 use pontoon_engine::command::CommandError;
-use pontoon_engine::ext::{EngineExt, EngineStateExt};
 use pontoon_engine::lock_times::{self, Cause};
 use pontoon_engine::slices::Pacer;
 use pontoon_engine::{durability, shard};

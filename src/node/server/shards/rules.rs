@@ -19,7 +19,6 @@ use pontoon_engine::command::args::is;
 use pontoon_engine::command::ctx::DataAccess;
 use pontoon_engine::command::table::{Properties, Spec};
 use pontoon_engine::command::{Args, CommandError, blocking};
-use pontoon_engine::ext::EngineStateExt;
 use pontoon_engine::{EngineState, durability, tiering};
 use pontoon_keyspace::mutation::{Mutation, version};
 use pontoon_keyspace::shard::Ownership;

@@ -11,7 +11,6 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt, BufReader};
 
 use pontoon_engine::command::batch::Event;
 use pontoon_engine::command::table::by_name;
-use pontoon_engine::ext::EngineStateExt;
 
 use crate::conn::Conn;
 use crate::testing::{self, TestNode, line, run, send};

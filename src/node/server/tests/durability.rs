@@ -8,7 +8,6 @@ use std::time::Duration;
 use tokio::io::{AsyncBufReadExt, BufReader, DuplexStream};
 
 use pontoon_engine::durability::{self, Status};
-use pontoon_engine::ext::EngineStateExt;
 use pontoon_engine::limits::ASYNC_BYTES_MAX;
 use pontoon_keyspace::mutation::version;
 

@@ -3,8 +3,6 @@
 use std::sync::atomic::Ordering::SeqCst;
 use std::time::Duration;
 
-use pontoon_engine::ext::EngineExt;
-
 use crate::testing::{Shell, TestNode, line, run, send};
 
 /// Creates a primary that is running the endless `script`, and replies BUSY to other clients at

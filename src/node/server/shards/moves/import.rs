@@ -10,7 +10,6 @@ use std::sync::atomic::Ordering::Relaxed;
 use pontoon_common::fault_injection;
 use pontoon_engine::command::CommandError;
 use pontoon_engine::command::ctx::DataAccess;
-use pontoon_engine::ext::EngineStateExt;
 use pontoon_engine::{EngineState, clock, shard};
 use pontoon_keyspace::clock_offset::ClockOffset;
 use pontoon_keyspace::mutation::Mutation;

@@ -8,7 +8,6 @@ use std::time::Duration;
 use anyhow::ensure;
 use tokio::time::Instant;
 
-use pontoon_engine::ext::EngineStateExt;
 use pontoon_engine::lock_times::{self, Cause};
 use pontoon_engine::shard::scan_databases;
 use pontoon_engine::slices::{Pacer, Slice};

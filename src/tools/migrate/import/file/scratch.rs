@@ -31,7 +31,6 @@ use pontoon_keyspace::{Effects, Keyspace, Mutate};
 use pontoon_keyspace::{KeyRef, Keys};
 use pontoon_resp::number::parse_u64;
 use pontoon_resp::{Proto, ReplyBuffer};
-use pontoon_script::ext::VmExt;
 use pontoon_script::{Ended, Host, Run, Script, Vm, sha1_hex};
 
 use super::aof;
