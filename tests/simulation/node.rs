@@ -15,7 +15,7 @@ use pontoon_common::clock::{Clock, Source};
 use pontoon_config as config;
 use pontoon_engine::tiering::{self, Forced};
 use pontoon_net::transport::{BoxFuture, Dial, Listen, Stream};
-use pontoon_node::{env::Env, run_with_extras};
+use pontoon_node::env::Env;
 use pontoon_raft::group::Group;
 use pontoon_region::Region;
 use pontoon_region::connector::{Connector, Peer};
@@ -329,6 +329,11 @@ impl Node {
             log_disk_cap_bytes: 64 * SEGMENT_BYTES,
             store_window_bytes: 64 * 1024,
             store_flush_interval_ms: 1500,
+            tiered: match self.tiered {
+                Tiered::Never => false,
+                Tiered::Always => true,
+                Tiered::AfterRestart => self.starts > 1,
+            },
             ..config::Node::default()
         }
     }
@@ -361,17 +366,9 @@ impl Node {
         };
 
         let config = self.config();
-        let extras = config::Extras {
-            tiered: match self.tiered {
-                Tiered::Never => false,
-                Tiered::Always => true,
-                Tiered::AfterRestart => self.starts > 1,
-            },
-            ..config::Extras::default()
-        };
         let exit_slot = exit_reason.clone();
         local.spawn_local(async move {
-            let result = run_with_extras(&env, config, extras, std::future::pending()).await;
+            let result = pontoon_node::run(&env, config, std::future::pending()).await;
             *exit_slot.lock() = Some(result.err().map_or("it ended".into(), |e| format!("{e:#}")));
         });
 

@@ -7,7 +7,7 @@ use std::net::SocketAddr;
 
 use pontoon_common::{input, limits};
 
-use super::keys::{Extras, Node};
+use super::keys::Node;
 use super::load::Problem;
 use super::types::Role;
 
@@ -16,43 +16,6 @@ use super::types::Role;
 const CLUSTER_ID_LEN_MAX: usize = 40;
 const CLUSTER_ID_RULE: &str = "use 1 to 40 lower-case letters, digits and hyphens";
 const ASYNC_LAG_MS_MAX: u64 = 10_000;
-
-impl Extras {
-    pub(super) fn check(&self, problems: &mut Vec<Problem>) {
-        if !(1..=ASYNC_LAG_MS_MAX).contains(&self.async_lag_ms) {
-            let wrong = format!("{} is out of range", self.async_lag_ms);
-            let right = format!("use 1 to {ASYNC_LAG_MS_MAX} milliseconds");
-            problems.push(Problem::new("async_lag_ms", wrong, right));
-        }
-
-        let disk_key = self.disk_key.to_string_lossy();
-        if !disk_key.is_empty() && !self.disk_key_command.is_empty() {
-            let right = "set only one of disk_key and disk_key_command";
-            problems.push(Problem::new(
-                "disk_key",
-                "disk_key_command is also set",
-                right,
-            ));
-        }
-        // Later errors would print the path, and with it the key.
-        if disk_key.len() >= 64 && disk_key.bytes().all(|byte| byte.is_ascii_hexdigit()) {
-            let right = "write the key to a file, and give the file's path";
-            problems.push(Problem::new("disk_key", "this is a key, not a path", right));
-        }
-
-        for (key, address) in [
-            ("service_endpoint", &self.service_endpoint),
-            ("replica_endpoint", &self.replica_endpoint),
-        ] {
-            let is_valid =
-                |(host, port): (&str, &str)| !host.is_empty() && port.parse::<u16>().is_ok();
-            if !address.is_empty() && !address.rsplit_once(':').is_some_and(is_valid) {
-                let wrong = format!("{address:?} is not an address");
-                problems.push(Problem::new(key, wrong, "use HOST:PORT".to_string()));
-            }
-        }
-    }
-}
 
 impl Node {
     pub(super) fn check(&self, problems: &mut Vec<Problem>) {
@@ -141,6 +104,44 @@ impl Node {
 
         self.check_members(&mut problem);
         self.check_numbers(&mut problem);
+        self.check_async_lag(&mut problem);
+        self.check_disk_key(&mut problem);
+        self.check_endpoints(&mut problem);
+    }
+
+    fn check_async_lag(&self, problem: &mut impl FnMut(&str, String, &str)) {
+        if !(1..=ASYNC_LAG_MS_MAX).contains(&self.async_lag_ms) {
+            let wrong = format!("{} is out of range", self.async_lag_ms);
+            let right = format!("use 1 to {ASYNC_LAG_MS_MAX} milliseconds");
+            problem("async_lag_ms", wrong, &right);
+        }
+    }
+
+    fn check_disk_key(&self, problem: &mut impl FnMut(&str, String, &str)) {
+        let disk_key = self.disk_key.to_string_lossy();
+        if !disk_key.is_empty() && !self.disk_key_command.is_empty() {
+            let right = "set only one of disk_key and disk_key_command";
+            problem("disk_key", "disk_key_command is also set".into(), right);
+        }
+        // Later errors would print the path, and with it the key.
+        if disk_key.len() >= 64 && disk_key.bytes().all(|byte| byte.is_ascii_hexdigit()) {
+            let right = "write the key to a file, and give the file's path";
+            problem("disk_key", "this is a key, not a path".into(), right);
+        }
+    }
+
+    fn check_endpoints(&self, problem: &mut impl FnMut(&str, String, &str)) {
+        for (key, address) in [
+            ("service_endpoint", &self.service_endpoint),
+            ("replica_endpoint", &self.replica_endpoint),
+        ] {
+            let is_valid =
+                |(host, port): (&str, &str)| !host.is_empty() && port.parse::<u16>().is_ok();
+            if !address.is_empty() && !address.rsplit_once(':').is_some_and(is_valid) {
+                let wrong = format!("{address:?} is not an address");
+                problem(key, wrong, "use HOST:PORT");
+            }
+        }
     }
 
     fn check_members(&self, problem: &mut impl FnMut(&str, String, &str)) {

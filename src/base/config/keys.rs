@@ -1,8 +1,7 @@
 //! The configuration keys. To add one, add an entry here and its validation in `check.rs`.
 //!
 //! `pontoon node --print-config` prints the keys in the order of this file. A key that is an
-//! `Option` or has no sensible default is printed as a commented-out example. A new key goes after
-//! `@extras`.
+//! `Option` or has no sensible default is printed as a commented-out example.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
@@ -11,14 +10,12 @@ use serde::Serialize;
 
 use pontoon_common::limits;
 
-use super::load::{Problem, take_key, take_s3fifo};
+use super::load::{Problem, take_key};
 use super::types::{Durability, Eviction, Key, Kind, Member, Role, Secret, StandbyReads};
 
 macro_rules! keys {
     (
         $( $(#[doc = $doc:literal])+ $name:ident: $type:ty, $kind:ident, $default:expr, $example:literal; )+
-        @extras
-        $( $(#[doc = $x_doc:literal])+ $x_name:ident: $x_type:ty, $x_kind:ident, $x_default:expr; )+
     ) => {
         /// The configuration of one node.
         #[derive(Debug, Clone, Serialize)]
@@ -32,36 +29,9 @@ macro_rules! keys {
             }
         }
 
-        /// Configuration keys that are kept outside [`Node`].
-        #[derive(Debug, Clone, Serialize)]
-        pub struct Extras {
-            $( $(#[doc = $x_doc])+ pub $x_name: $x_type, )+
-            /// The value of `maxmemory_policy` if it is an S3-FIFO policy, for which [`Eviction`]
-            /// has no variant. [`Node`] then holds the corresponding LFU policy.
-            #[serde(skip)]
-            pub s3fifo_policy: Option<&'static str>,
-        }
-
-        impl Default for Extras {
-            fn default() -> Extras {
-                Extras { $( $x_name: $x_default, )+ s3fifo_policy: None }
-            }
-        }
-
-        impl Extras {
-            /// Removes the extra keys from `table` and parses them. Call this before
-            /// [`Node::take_from`], which would reject an S3-FIFO policy.
-            pub(super) fn take_from(table: &mut toml::Table, problems: &mut Vec<Problem>) -> Extras {
-                let mut extras = Extras { s3fifo_policy: take_s3fifo(table), ..Extras::default() };
-                $( take_key(table, stringify!($x_name), Kind::$x_kind, &mut extras.$x_name, problems); )+
-                extras
-            }
-        }
-
         /// Every configuration key, in the order in which `--print-config` prints them.
         pub const KEYS: &[Key] = &[
             $( Key { name: stringify!($name), doc: &[$($doc),+], kind: Kind::$kind, example: $example }, )+
-            $( Key { name: stringify!($x_name), doc: &[$($x_doc),+], kind: Kind::$x_kind, example: "" }, )+
         ];
 
         impl Node {
@@ -222,43 +192,42 @@ keys! {
     /// much of the log is replayed at a restart.
     store_flush_interval_ms: u64, Number, 10_000, "";
 
-    @extras
     /// When a write is acknowledged. With sync, after a majority of the nodes has it on disk. With
     /// async, once it is executed, so a crash can lose the last writes. Use the same value on every
     /// node. CONFIG SET overrides it, and so can a user or a connection.
-    durability: Durability, Text, Durability::Sync;
+    durability: Durability, Text, Durability::Sync, "";
     /// Asynchronous replies wait while a write has been uncommitted for this many milliseconds,
     /// from 1 to 10000. This limits what a crash can lose.
-    async_lag_ms: u64, Number, 100;
+    async_lag_ms: u64, Number, 100, "";
     /// Keeps rarely used values only on disk, so that the service holds four times memory_mib in
     /// data. The disk should have sixteen times memory_mib. Once a primary has started with this
     /// key, the whole service is tiered until CONFIG SET tiered no.
-    tiered: bool, Switch, false;
+    tiered: bool, Switch, false, "";
     /// The IP addresses and CIDR blocks that may connect, separated by spaces, until CONFIG SET
     /// allow-list overrides them. Empty = all.
-    allow_list: String, Text, String::new();
+    allow_list: String, Text, String::new(), "";
     /// Also serves Upstash's REST protocol on the client port. Use the same value on every node.
     /// CONFIG SET overrides it.
-    http: bool, Switch, false;
+    http: bool, Switch, false, "";
     /// Allows ROLE and serves reads at the replica endpoint without READONLY, as Sentinel clients
     /// expect. Use the same value on every node. CONFIG SET overrides it.
-    sentinel: bool, Switch, false;
+    sentinel: bool, Switch, false, "";
     /// The host:port at which clients reach the primary through a gateway. SENTINEL reports it.
     /// Empty = the primary's announced address.
-    service_endpoint: String, Text, String::new();
+    service_endpoint: String, Text, String::new(), "";
     /// The host:port at which clients reach the standbys through a gateway. SENTINEL reports it,
     /// and its clients see the role of a replica. Empty = none.
-    replica_endpoint: String, Text, String::new();
+    replica_endpoint: String, Text, String::new(), "";
     /// The file that lists the service's shards, which the supervisor writes. Empty =
     /// shard-directory.json beside peer_ca, once that exists.
-    shard_directory: PathBuf, Text, PathBuf::new();
+    shard_directory: PathBuf, Text, PathBuf::new(), "";
     /// A file with the key that encrypts data_dir: 64 hexadecimal digits. Keep it on another disk.
     /// To change the key while the node runs, add the new key as the first line. Encryption cannot
     /// be turned on or off for a directory that holds data. Empty = no encryption.
-    disk_key: PathBuf, Text, PathBuf::new();
+    disk_key: PathBuf, Text, PathBuf::new(), "";
     /// A shell command that prints what the disk_key file would contain, for example by asking a
     /// key service. It runs at startup and then every minute.
-    disk_key_command: String, Text, String::new();
+    disk_key_command: String, Text, String::new(), "";
 }
 
 /// The commands that are refused by default (`restricted_commands`).

@@ -18,12 +18,12 @@ mod types;
 
 pub use check::{check_cluster_id, is_host_port, parse_cluster_id};
 pub use keys::{
-    Extras, KEYS, MAXMEMORY_PERCENT, Node, RESTRICTED, TIERED_DATA_FACTOR, TIERED_DISK_FACTOR,
-    maxclients, maxdata, maxmemory, tiered_disk_mib, usable_disk_bytes,
+    KEYS, MAXMEMORY_PERCENT, Node, RESTRICTED, TIERED_DATA_FACTOR, TIERED_DISK_FACTOR, maxclients,
+    maxdata, maxmemory, tiered_disk_mib, usable_disk_bytes,
 };
 pub use load::{Error, Problem};
 pub use print::documented;
-pub use source::{Source, load_with_extras};
+pub use source::Source;
 pub use types::{Durability, Eviction, Key, Kind, Member, Role, Secret, StandbyReads};
 
 #[cfg(test)]

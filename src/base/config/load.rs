@@ -10,18 +10,10 @@ use serde::de::DeserializeOwned;
 use pontoon_common::input;
 use pontoon_common::suggest::nearest;
 
-use super::keys::{Extras, KEYS, Node};
+use super::keys::{KEYS, Node};
 use super::normalize;
 use super::source::Source;
-use super::types::{Eviction, Kind, Role, Secret};
-
-const POLICY_KEY: &str = "maxmemory_policy";
-/// The names of the S3-FIFO policies, for which [`Eviction`] has no variants, each with the most
-/// similar variant.
-const S3FIFO_POLICIES: [(&str, Eviction); 2] = [
-    ("allkeys-s3fifo", Eviction::AllkeysLfu),
-    ("volatile-s3fifo", Eviction::VolatileLfu),
-];
+use super::types::{Kind, Role, Secret};
 
 /// One error in a configuration.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -80,7 +72,6 @@ impl Node {
     /// validates the result.
     ///
     /// `variables` and `flags` are pairs of a key's name, as written in the file, and its value.
-    /// The keys of [`Extras`] are validated, but not returned.
     ///
     /// # Errors
     /// Fails if the file is unreadable or the configuration is invalid. The error lists all
@@ -90,8 +81,7 @@ impl Node {
         variables: &[(String, String)],
         flags: &[(String, String)],
     ) -> Result<Node, Error> {
-        let (node, _) = Source::read(file, variables, flags)?.parse()?;
-        Ok(node)
+        Source::read(file, variables, flags)?.parse()
     }
 
     /// Like [`Node::load`], but takes the text of the file.
@@ -103,14 +93,6 @@ impl Node {
         variables: &[(String, String)],
         flags: &[(String, String)],
     ) -> Result<Node, Error> {
-        Node::parse_with_extras(text, variables, flags).map(|(node, _)| node)
-    }
-
-    pub(super) fn parse_with_extras(
-        text: &str,
-        variables: &[(String, String)],
-        flags: &[(String, String)],
-    ) -> Result<(Node, Extras), Error> {
         let source = || "the configuration".to_string();
         let table: toml::Table = toml::from_str(text).map_err(|error| Error {
             source: source(),
@@ -123,7 +105,6 @@ impl Node {
             table.insert(name.clone(), value.as_str().into());
         }
 
-        let extras = Extras::take_from(&mut table, &mut problems);
         let mut node = Node::take_from(&mut table, &mut problems);
         for unknown in table.keys() {
             problems.push(Problem::new(unknown, "unknown key", suggest_key(unknown)));
@@ -134,10 +115,9 @@ impl Node {
 
         if problems.is_empty() {
             node.check(&mut problems);
-            extras.check(&mut problems);
         }
         if problems.is_empty() {
-            Ok((node, extras))
+            Ok(node)
         } else {
             Err(Error {
                 source: source(),
@@ -153,18 +133,6 @@ impl Node {
             .filter_map(|k| Some((k.name.to_string(), std::env::var(k.variable()).ok()?)))
             .collect()
     }
-}
-
-/// If `table` sets an S3-FIFO eviction policy, returns its name and replaces it in `table` by the
-/// most similar policy that [`Eviction`] can represent.
-pub(super) fn take_s3fifo(table: &mut toml::Table) -> Option<&'static str> {
-    let value = table.get_mut(POLICY_KEY)?;
-    let text = value.as_str()?;
-    let mut policies = S3FIFO_POLICIES.into_iter();
-    let (name, closest) = policies.find(|(name, _)| input::same(text, name))?;
-
-    *value = closest.name().into();
-    Some(name)
 }
 
 /// Removes the key `name` from `table` and parses it into `field`, or reports a problem.
@@ -215,7 +183,7 @@ pub(super) fn take_key<T: DeserializeOwned>(
         Ok(v) => *field = v,
         Err(e) => {
             let message = e.message().trim().to_string();
-            let (wrong, mut right) = match text {
+            let (wrong, right) = match text {
                 // Addresses and enumerated values get more helpful messages than serde's.
                 Some(s) if name.ends_with("_addr") || name == "insecure_plaintext" => (
                     format!("{s:?} is not an address"),
@@ -229,9 +197,6 @@ pub(super) fn take_key<T: DeserializeOwned>(
                 ),
                 _ => (message, format!("expected {}", kind.wanted())),
             };
-            if name == POLICY_KEY {
-                right.extend(S3FIFO_POLICIES.map(|(name, _)| format!(", `{name}`")));
-            }
             problems.push(Problem::new(name, wrong, right));
         }
     }

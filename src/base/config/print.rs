@@ -3,16 +3,15 @@
 //!
 //! The defaults come from `Node::default`, so the text cannot drift from the code.
 
-use super::keys::{Extras, KEYS, Node};
+use super::keys::{KEYS, Node};
 use super::types::Key;
 
 /// Returns a commented TOML file with all keys. Each key is set to its default, or has a
 /// commented-out example if there is no default.
 #[must_use]
 pub fn documented() -> String {
-    let invalid = "the defaults can be serialized as TOML";
-    let mut defaults = toml::Table::try_from(Node::default()).expect(invalid);
-    defaults.extend(toml::Table::try_from(Extras::default()).expect(invalid));
+    let defaults =
+        toml::Table::try_from(Node::default()).expect("the defaults can be serialized as TOML");
 
     let mut text = String::from(
         "# The configuration of one Pontoon node.\n\

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use pontoon_common::input;
 use toml::de::DeTable;
 
-use super::keys::{Extras, KEYS, Node};
+use super::keys::{KEYS, Node};
 use super::load::{Error, Problem};
 
 /// The inputs of a configuration. It has no `Debug`, because it may contain the password.
@@ -56,12 +56,12 @@ impl Source {
     /// Fails if the configuration is invalid. The error lists the problems, each with the flag,
     /// environment variable or line that set the key.
     pub fn load(&self) -> Result<Node, Error> {
-        load_with_extras(self).map(|(node, _)| node)
+        self.parse().map_err(|error| self.error(error.problems))
     }
 
-    /// Like [`load_with_extras`], but problems do not say which flag, variable or line set the key.
-    pub(super) fn parse(&self) -> Result<(Node, Extras), Error> {
-        Node::parse_with_extras(&self.text, &self.variables, &self.flags).map_err(|error| Error {
+    /// Like [`Source::load`], but problems do not say which flag, variable or line set the key.
+    pub(super) fn parse(&self) -> Result<Node, Error> {
+        Node::parse(&self.text, &self.variables, &self.flags).map_err(|error| Error {
             source: self.name(),
             ..error
         })
@@ -111,12 +111,4 @@ impl Source {
             None => "the configuration".into(),
         }
     }
-}
-
-/// Like [`Source::load`], but also returns the keys in [`Extras`].
-///
-/// # Errors
-/// See [`Source::load`].
-pub fn load_with_extras(source: &Source) -> Result<(Node, Extras), Error> {
-    source.parse().map_err(|error| source.error(error.problems))
 }

@@ -440,12 +440,12 @@ fn every_policy_is_read_by_its_name() {
 fn the_settings_of_a_cache_are_read_as_people_type_them() {
     let text = format!("{GOOD}Durability = ' ASYNC'\nmaxmemory-policy = 'Volatile_S3FIFO'");
     let flags = [("async_lag_ms".into(), "2s".into())];
-    let (node, extras) = Node::parse_with_extras(&text, &[], &flags).unwrap();
+    let node = Node::parse(&text, &[], &flags).unwrap();
 
-    assert_eq!(extras.durability, Durability::Async);
-    assert_eq!(extras.async_lag_ms, 2000);
-    assert_eq!(extras.s3fifo_policy, Some("volatile-s3fifo"));
-    assert_eq!(node.maxmemory_policy, Eviction::VolatileLfu);
+    assert_eq!(node.durability, Durability::Async);
+    assert_eq!(node.async_lag_ms, 2000);
+    assert_eq!(node.maxmemory_policy, Eviction::VolatileS3fifo);
+    assert_eq!(node.maxmemory_policy.name(), "volatile-s3fifo");
 
     for (line, advice) in [
         ("durability = 'fast'", "expected `sync` or `async`"),

@@ -104,7 +104,7 @@ fn is_yes(b: &bool) -> bool {
     *b
 }
 
-/// The eviction policies of Redis's `maxmemory-policy`.
+/// The values of `maxmemory-policy`: Redis's eviction policies, and S3-FIFO.
 #[derive(
     Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, strum::IntoStaticStr,
 )]
@@ -128,11 +128,15 @@ pub enum Eviction {
     VolatileRandom,
     /// Evict the keys that expire soonest.
     VolatileTtl,
+    /// Evict keys by S3-FIFO.
+    AllkeysS3fifo,
+    /// Evict keys that have an expiry by S3-FIFO.
+    VolatileS3fifo,
 }
 
 impl Eviction {
-    /// All policies, in the order in which Redis documents them.
-    pub const ALL: [Eviction; 8] = [
+    /// All policies.
+    pub const ALL: [Eviction; 10] = [
         Eviction::Noeviction,
         Eviction::AllkeysLru,
         Eviction::AllkeysLfu,
@@ -141,6 +145,8 @@ impl Eviction {
         Eviction::VolatileLfu,
         Eviction::VolatileRandom,
         Eviction::VolatileTtl,
+        Eviction::AllkeysS3fifo,
+        Eviction::VolatileS3fifo,
     ];
 
     /// The name that `CONFIG GET maxmemory-policy` returns.

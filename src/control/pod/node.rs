@@ -167,7 +167,7 @@ async fn prepare_and_serve(
     };
 
     let shutdown = async { drop(stopped.await) };
-    let node = pontoon_node::run_with_extras(env, config, pod.extras(), shutdown);
+    let node = pontoon_node::run(env, config, shutdown);
     tokio::select! {
         result = node => result.map_err(|error| volume::explain(pod, error)),
         result = monitor => result,

@@ -158,22 +158,23 @@ impl Pod {
             keys["log_disk_cap_bytes"] = json!((launch.disk_mib / 4) << 20);
         }
 
-        Ok(config::Node::parse(&toml::to_string(&keys)?, &[], &[])?)
+        let mut config = config::Node::parse(&toml::to_string(&keys)?, &[], &[])?;
+        self.add_optional_keys(&mut config);
+        Ok(config)
     }
 
-    /// The rest of the node's configuration.
-    pub(crate) fn extras(&self) -> config::Extras {
-        let mut extras = config::Extras::default();
+    /// Sets the endpoints, the shard directory, the disk key and the allow-list, if there are any.
+    fn add_optional_keys(&self, config: &mut config::Node) {
         if let Some((host, replica_host)) = &self.launch.hosts {
-            extras.service_endpoint = format!("{host}:{CLIENT_PORT}");
-            extras.replica_endpoint = format!("{replica_host}:{CLIENT_PORT}");
+            config.service_endpoint = format!("{host}:{CLIENT_PORT}");
+            config.replica_endpoint = format!("{replica_host}:{CLIENT_PORT}");
         }
         if self.launch.is_shard && !self.launch.witness {
-            extras.shard_directory = self.file(path::SHARDS, path::SHARD_DIRECTORY);
+            config.shard_directory = self.file(path::SHARDS, path::SHARD_DIRECTORY);
         }
 
         if let Some(Source::File(file)) = self.disk_keys() {
-            extras.disk_key = file;
+            config.disk_key = file;
         }
 
         // The operator reports an invalid list in the spec, which must not keep the node down.
@@ -183,9 +184,8 @@ impl Pod {
             .parse::<pontoon_net::allowlist::Allow>()
             .is_ok()
         {
-            extras.allow_list.clone_from(&self.launch.allow_list);
+            config.allow_list.clone_from(&self.launch.allow_list);
         }
-        extras
     }
 }
 

@@ -86,7 +86,7 @@ pub(crate) async fn prepare(
     let done = publishing(&progress, &progress_file, slices, work).await;
     let (restored, installed) = done.map_err(failed)?;
 
-    let report = Report::of(&installed).with_configured_allow_list(&pod.extras().allow_list);
+    let report = Report::of(&installed).with_configured_allow_list(&config.allow_list);
     let rules = report.text("the restored data");
     tracing::info!(index = restored.index, rules, "{operation} complete");
     // Release the memory that the restore used, because the node is about to load the data again.

@@ -27,10 +27,10 @@ const GROWTH_MEMORY_SHARE: u64 = 16;
 
 /// Scales the default sizes down to the small disk of a node that is tiered or has the disk for it.
 /// They would otherwise leave the store no room for a compaction.
-pub(crate) fn fit_to_disk(config: &config::Node, is_tiered: bool) -> config::Node {
+pub(crate) fn fit_to_disk(config: &config::Node) -> config::Node {
     let mut fitted = config.clone();
     let disk_mib = capacity(config).unwrap_or(u64::MAX) >> 20;
-    let may_be_tiered = is_tiered || disk_mib >= config.memory_mib * config::TIERED_DISK_FACTOR;
+    let may_be_tiered = config.tiered || disk_mib >= config.memory_mib * config::TIERED_DISK_FACTOR;
     if disk_mib >= DEFAULT_DISK_MIB || !may_be_tiered || config.role == config::Role::Witness {
         return fitted;
     }

@@ -38,8 +38,8 @@ fn remove_false_marker(data_dir: &Path) {
 }
 
 /// Unlocks `data_dir` with the configured key.
-pub(crate) async fn unlock(data_dir: &Path, extras: &config::Extras) -> anyhow::Result<Encryption> {
-    let Some(source) = Source::from_settings(&extras.disk_key, &extras.disk_key_command) else {
+pub(crate) async fn unlock(data_dir: &Path, config: &config::Node) -> anyhow::Result<Encryption> {
+    let Some(source) = Source::from_settings(&config.disk_key, &config.disk_key_command) else {
         return Ok(Encryption {
             _directory: disk_key::unlock(data_dir, None)?,
             _watcher: None,

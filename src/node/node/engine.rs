@@ -13,20 +13,20 @@ use crate::env::Env;
 use crate::{clock_anchor, disk_limits};
 
 /// Returns an engine that has no data yet.
-pub(crate) fn start(
-    env: &dyn Env,
-    config: &config::Node,
-    extras: &config::Extras,
-) -> anyhow::Result<Arc<Engine>> {
+pub(crate) fn start(env: &dyn Env, config: &config::Node) -> anyhow::Result<Arc<Engine>> {
     let keyspace = pontoon_keyspace::new_keyspace(config.databases as u32, Seed::default());
-    let engine = Engine::with_clock(keyspace, settings(config), env.clock());
-    apply_extras(&engine, extras);
+    let settings = Settings {
+        maxmemory: config.maxmemory(),
+        ..Settings::default()
+    };
+    let engine = Engine::with_clock(keyspace, settings, env.clock());
+    apply_policies(&engine, config);
     slices::limit_time(&mut engine.lock(), slices::LENGTH);
 
     let disk_bytes = disk_limits::capacity(config).unwrap_or(u64::MAX);
     let usable_bytes = config::usable_disk_bytes(disk_bytes, config.disk_low_mib << 20);
     *tiering::options_mut(&mut engine.lock()) = tiering::Options {
-        is_enabled: extras.tiered,
+        is_enabled: config.tiered,
         maxdata: config::maxdata(config.memory_mib, usable_bytes),
         plan_bytes: config.memory_mib << 20,
         ..tiering::Options::default()
@@ -52,30 +52,17 @@ pub(crate) fn start(
     Ok(engine)
 }
 
-fn settings(config: &config::Node) -> Settings {
-    let policy = evict::Policy::parse(config.maxmemory_policy.name()).unwrap_or_default();
-    Settings {
-        maxmemory: config.maxmemory(),
-        eviction: evict::Settings {
-            policy,
-            ..Default::default()
-        },
-        ..Settings::default()
-    }
-}
-
-/// Applies the configured durability mode, asynchronous lag limit and S3-FIFO eviction policy.
-/// These are initial values, which the service's replicated settings override.
-fn apply_extras(engine: &Engine, extras: &config::Extras) {
+/// Applies the configured durability mode, asynchronous lag limit and eviction policy. These are
+/// initial values, which the service's replicated settings override.
+fn apply_policies(engine: &Engine, config: &config::Node) {
     let core = &mut *engine.lock();
-    let mode = match extras.durability {
+    let mode = match config.durability {
         config::Durability::Sync => Durability::Sync,
         config::Durability::Async => Durability::Async,
     };
     durability::set_mode(core, mode);
-    durability::set_lag_limit_ms(core, extras.async_lag_ms);
+    durability::set_lag_limit_ms(core, config.async_lag_ms);
 
-    if let Some(name) = extras.s3fifo_policy {
-        evict::select(&mut core.ks, &mut core.settings.eviction, name);
-    }
+    let policy = config.maxmemory_policy.name();
+    evict::select(&mut core.ks, &mut core.settings.eviction, policy);
 }

@@ -40,30 +40,28 @@ pub use pontoon_server::commands::config::check_value as check_setting;
 /// # Errors
 /// Returns the error that kept the node from starting or that stopped it. Corruption is also
 /// recorded in the data directory, so that the node does not start there again.
-pub async fn run_with_extras(
+pub async fn run(
     env: &impl Env,
     config: config::Node,
-    extras: config::Extras,
     shutdown: impl Future<Output = ()>,
 ) -> anyhow::Result<()> {
     let data_dir = &config.data_dir;
     data_dir::make_folder(data_dir)
         .with_context(|| format!("cannot create the data directory {}", data_dir.display()))?;
-    let unlocked = encryption::unlock(data_dir, &extras).await;
+    let unlocked = encryption::unlock(data_dir, &config).await;
     let _encryption = unlocked.inspect_err(|error| corruption::note(data_dir, error))?;
     corruption::refuse(data_dir)?;
 
-    let result = serve(env, &config, &extras, shutdown).await;
+    let result = serve(env, &config, shutdown).await;
     result.inspect_err(|error| corruption::note(data_dir, error))
 }
 
 async fn serve(
     env: &dyn Env,
     config: &config::Node,
-    extras: &config::Extras,
     shutdown: impl Future<Output = ()>,
 ) -> anyhow::Result<()> {
-    let mut node = Running::start(env, config, extras).await?;
+    let mut node = Running::start(env, config).await?;
 
     let result = tokio::select! {
         error = node.failure(config) => Err(error),

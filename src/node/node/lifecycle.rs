@@ -38,9 +38,8 @@ impl Running {
     pub(crate) fn start<'a>(
         env: &'a dyn Env,
         config: &'a config::Node,
-        extras: &'a config::Extras,
     ) -> BoxFuture<'a, anyhow::Result<Running>> {
-        Box::pin(start(env, config, extras))
+        Box::pin(start(env, config))
     }
 
     /// Scrubs the data and joins the cluster as configured, and waits for a fatal error.
@@ -81,22 +80,18 @@ impl Running {
     }
 }
 
-async fn start(
-    env: &dyn Env,
-    config: &config::Node,
-    extras: &config::Extras,
-) -> anyhow::Result<Running> {
+async fn start(env: &dyn Env, config: &config::Node) -> anyhow::Result<Running> {
     cluster::refuse_old_peers(env, config).await?;
     data_dir::claim(&config.data_dir, &config.cluster_id)?;
     let is_new = data_dir::take_new(&config.data_dir);
     let (fatal, storage_errors) = mpsc::channel(4);
 
     // Create the engine and the server, and load the data.
-    let engine = engine::start(env, config, extras)?;
+    let engine = engine::start(env, config)?;
     // The engine has derived `maxdata` from the sizes as they are configured.
-    let config = &crate::disk_limits::fit_to_disk(config, extras.tiered);
+    let config = &crate::disk_limits::fit_to_disk(config);
     let group_slot = GroupSlot::default();
-    let (server, cluster_view) = server::create(env, config, extras, &engine, &group_slot)?;
+    let (server, cluster_view) = server::create(env, config, &engine, &group_slot)?;
     server::open_metrics_port(config, &server).await?;
     let connector = region::connector(env, config);
     let loading = storage::load_and_accept_clients(env, config, &server, fatal);

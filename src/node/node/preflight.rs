@@ -58,17 +58,18 @@ pub fn inspect(config: &config::Node, purpose: Purpose) -> Findings {
         inspection.found.warnings.push(warning);
     }
     inspection.require("memory_mib", files);
+    inspection.found.errors.extend(network_problems(config));
     inspection.found
 }
 
-/// Returns the problems of the keys that [`config::Node`] lacks. All of them prevent a start.
-pub fn inspect_extras(extras: &config::Extras) -> Vec<Problem> {
+/// Returns the problems of the allow-list and the shard directory.
+fn network_problems(config: &config::Node) -> Vec<Problem> {
     let mut problems = Vec::new();
-    if let Err(error) = extras.allow_list.parse::<Allow>() {
+    if let Err(error) = config.allow_list.parse::<Allow>() {
         problems.push(problem("allow_list", &error.to_string()));
     }
-    if !extras.shard_directory.as_os_str().is_empty()
-        && let Err(error) = Directory::read(&extras.shard_directory)
+    if !config.shard_directory.as_os_str().is_empty()
+        && let Err(error) = Directory::read(&config.shard_directory)
     {
         problems.push(problem("shard_directory", &format!("{error:#}")));
     }

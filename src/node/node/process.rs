@@ -1,7 +1,7 @@
 //! The settings that apply to the whole process in which a node runs.
 //!
-//! [`crate::run_with_extras`] does not apply these settings, because a simulation runs several
-//! nodes in one process.
+//! [`crate::run`] does not apply these settings, because a simulation runs several nodes in one
+//! process.
 
 use anyhow::anyhow;
 

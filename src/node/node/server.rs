@@ -28,7 +28,6 @@ use crate::env::{Env, peer_files};
 pub(crate) fn create(
     env: &dyn Env,
     config: &config::Node,
-    extras: &config::Extras,
     engine: &Arc<Engine>,
     group: &GroupSlot,
 ) -> anyhow::Result<(Arc<Server>, watch::Sender<ClusterView>)> {
@@ -72,13 +71,13 @@ pub(crate) fn create(
     });
 
     server.live.timeout_s.store(config.idle_timeout_s, Relaxed);
-    runtime_config::set_protocols(&server.live, extras.http, extras.sentinel);
-    let allow = extras.allow_list.parse::<Allow>();
+    runtime_config::set_protocols(&server.live, config.http, config.sentinel);
+    let allow = config.allow_list.parse::<Allow>();
     let allow = allow.map_err(|error| anyhow::anyhow!("allow_list: {error}"))?;
     server.live.allow.store(Arc::new(allow));
     let addresses = Endpoints {
-        service: extras.service_endpoint.clone(),
-        replica: extras.replica_endpoint.clone(),
+        service: config.service_endpoint.clone(),
+        replica: config.replica_endpoint.clone(),
     };
     endpoints::set(&server, addresses);
 
@@ -86,8 +85,8 @@ pub(crate) fn create(
         cluster_id: config.cluster_id.clone(),
         files: peer_files(config),
     });
-    if !extras.shard_directory.as_os_str().is_empty() {
-        let file = shards::File::Required(extras.shard_directory.clone());
+    if !config.shard_directory.as_os_str().is_empty() {
+        let file = shards::File::Required(config.shard_directory.clone());
         shards::join(&server, file, connector).context("shard_directory")?;
     } else if !config.peer_ca.as_os_str().is_empty() {
         // A running service can get shards without a restart of its nodes.

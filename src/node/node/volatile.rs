@@ -15,13 +15,9 @@ use crate::{engine, server};
 ///
 /// # Errors
 /// Fails if a thread cannot be started, or the environment cannot serve clients.
-pub async fn start(
-    env: &dyn Env,
-    config: &config::Node,
-    extras: &config::Extras,
-) -> anyhow::Result<Arc<Server>> {
-    let engine = engine::start(env, config, extras)?;
-    let (server, view) = server::create(env, config, extras, &engine, &GroupSlot::default())?;
+pub async fn start(env: &dyn Env, config: &config::Node) -> anyhow::Result<Arc<Server>> {
+    let engine = engine::start(env, config)?;
+    let (server, view) = server::create(env, config, &engine, &GroupSlot::default())?;
     let committer = Committer::start(engine, config.databases as u32)?;
 
     let own = Peer {

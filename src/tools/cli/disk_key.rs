@@ -35,12 +35,8 @@ impl DiskKeyArgs {
 }
 
 /// The disk key in the configuration of a node that is started by hand.
-pub(crate) fn source_of(config: &pontoon_config::Source) -> anyhow::Result<Option<Source>> {
-    let (_, extras) = pontoon_config::load_with_extras(config)?;
-    Ok(Source::from_settings(
-        &extras.disk_key,
-        &extras.disk_key_command,
-    ))
+pub(crate) fn source_of(config: &pontoon_config::Node) -> Option<Source> {
+    Source::from_settings(&config.disk_key, &config.disk_key_command)
 }
 
 /// Generate, rotate and retire the keys that encrypt disks

@@ -11,7 +11,7 @@ use pontoon_config as config;
 use pontoon_disk_key as disk_key;
 use pontoon_node as node;
 use pontoon_node::env::SystemEnv;
-use pontoon_node::preflight::{Purpose, inspect, inspect_extras};
+use pontoon_node::preflight::{Purpose, inspect};
 use pontoon_term::{ExitStatus, LogFormat, shutdown_signal};
 
 /// Run one node
@@ -130,7 +130,7 @@ pub(super) fn run(args: Args) -> anyhow::Result<ExitStatus> {
     }
 
     let source = config::Source::read(args.config.as_deref(), &variables, &args.overrides.0)?;
-    let (config, extras) = config::load_with_extras(&source)?;
+    let config = source.load()?;
     if let Some(file) = &args.log_file {
         preflight::log_file(file).map_err(|e| anyhow!("--log-file: {e}"))?;
     }
@@ -139,21 +139,16 @@ pub(super) fn run(args: Args) -> anyhow::Result<ExitStatus> {
         return init(&config).map(|()| ExitStatus::Yes);
     }
 
-    let findings_for = |purpose| {
-        let mut findings = inspect(&config, purpose);
-        findings.errors.extend(inspect_extras(&extras));
-        findings
-    };
     if args.check {
         // This validates PONTOON_LOG.
         telemetry::start(args.log_format.into(), "off", None).map_err(|e| anyhow!(e))?;
-        let findings = findings_for(Purpose::Check);
+        let findings = inspect(&config, Purpose::Check);
         for warning in findings.warnings {
             eprintln!("warning: {}", source.locate(warning));
         }
         ensure!(findings.errors.is_empty(), source.error(findings.errors));
 
-        let disk_key = disk_key::Source::from_settings(&extras.disk_key, &extras.disk_key_command);
+        let disk_key = crate::disk_key::source_of(&config);
         disk_key::check(&config.data_dir, disk_key.as_ref())?;
         if let Err(error) = refuse_unprepared(&config) {
             eprintln!("warning: {error:#}");
@@ -164,7 +159,7 @@ pub(super) fn run(args: Args) -> anyhow::Result<ExitStatus> {
 
     telemetry::start(args.log_format.into(), "info", args.log_file.as_deref())
         .map_err(|e| anyhow!(e))?;
-    let findings = findings_for(Purpose::Start);
+    let findings = inspect(&config, Purpose::Start);
     for warning in findings.warnings {
         tracing::warn!("{}", source.locate(warning));
     }
@@ -198,9 +193,8 @@ pub(super) fn run(args: Args) -> anyhow::Result<ExitStatus> {
         }
     };
 
-    let result = pontoon_term::runtime(config.raft_threads())?.block_on(async {
-        node::run_with_extras(&SystemEnv::default(), config, extras, shutdown).await
-    });
+    let result = pontoon_term::runtime(config.raft_threads())?
+        .block_on(async { node::run(&SystemEnv::default(), config, shutdown).await });
     match &result {
         Ok(()) => tracing::info!(id, "node stopped"),
         Err(error) => tracing::error!(id, "node failed: {error:#}"),

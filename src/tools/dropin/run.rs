@@ -179,8 +179,7 @@ impl Startup {
                 spawn_blocking(|| conversion.wait()).await??;
             }
             let node_config = env::node_config(&self.config, None);
-            let extras = Default::default();
-            let server = pontoon_node::volatile::start(&env, &node_config, &extras).await?;
+            let server = pontoon_node::volatile::start(&env, &node_config).await?;
 
             let config = self.config.clone();
             let process = env.process.clone();
@@ -215,7 +214,7 @@ impl Startup {
 
         let (stop, stopping) = oneshot::channel::<()>();
         let stopping = async { stopping.await.unwrap_or_default() };
-        let node = pontoon_node::run_with_extras(&env, node_config, Default::default(), stopping);
+        let node = pontoon_node::run(&env, node_config, stopping);
         let explain = |error| explain_node_error(error, &directory);
         let mut node = std::pin::pin!(async { node.await.map_err(explain) });
         let (group, server) = tokio::select! {

@@ -79,7 +79,7 @@ pub(super) async fn run(
         }
     };
     let source = config::Source::read(path.as_deref(), &variables, &[])?;
-    let (mut node, extras) = config::load_with_extras(&source)?;
+    let mut node = source.load()?;
     if let Some((cluster_dir, id)) = &locked {
         // In a copy of a cluster directory, the configuration file still points to the original's
         // data directory.
@@ -89,7 +89,7 @@ pub(super) async fn run(
     let _unlocked = match &locked {
         Some((cluster_dir, id)) => supervisor::encryption::unlock_stopped(&cluster_dir.dir, *id)?,
         None => {
-            let disk_key = crate::disk_key::source_of(&source)?;
+            let disk_key = crate::disk_key::source_of(&node);
             pontoon_disk_key::unlock_existing(&node.data_dir, disk_key.as_ref())?
         }
     };
@@ -160,7 +160,7 @@ pub(super) async fn run(
 
     let report = match dir {
         Some(dir) => rules::report(&installed, dir),
-        None => Report::of(&installed).with_configured_allow_list(&extras.allow_list),
+        None => Report::of(&installed).with_configured_allow_list(&node.allow_list),
     };
     let is_supervised = dir.is_some();
     print(

@@ -587,8 +587,8 @@ impl Job {
     /// Creates the data directory of a node that is started by hand.
     async fn create_node(&self, file: Option<&Path>) -> anyhow::Result<Outcome> {
         let source = config::Source::read(file, &config::Node::variables(), &[])?;
-        let (config, extras) = config::load_with_extras(&source)?;
-        let disk_key = crate::disk_key::source_of(&source)?;
+        let config = source.load()?;
+        let disk_key = crate::disk_key::source_of(&config);
         let id = config.node_id;
         let dir = &config.data_dir;
         ensure!(
@@ -652,7 +652,7 @@ impl Job {
         fs::put(&staging, dir).with_context(unusable)?;
         Ok(Outcome {
             restored,
-            rules: Report::of(&installed).with_configured_allow_list(&extras.allow_list),
+            rules: Report::of(&installed).with_configured_allow_list(&config.allow_list),
             inventory,
             dir: dir.clone(),
             next_step: format!("start node {id}, then add the others with `pontoon admin add`"),

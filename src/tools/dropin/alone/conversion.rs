@@ -89,7 +89,7 @@ async fn write_files(config: &Arc<Config>, directory: Arc<Directory>) -> anyhow:
     let node_config = env::node_config(config, Some(&directory));
     let (stop, stopping) = oneshot::channel::<()>();
     let stopping = async { stopping.await.unwrap_or_default() };
-    let node = pontoon_node::run_with_extras(&env, node_config, Default::default(), stopping);
+    let node = pontoon_node::run(&env, node_config, stopping);
     let mut node = std::pin::pin!(node);
 
     let save = async {
