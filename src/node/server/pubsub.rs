@@ -20,7 +20,7 @@ use pontoon_resp::glob;
 use pontoon_resp::{Proto, ReplyBuffer};
 
 use self::census::Census;
-use self::ordering::{MARKER_CLASS, Order};
+use self::ordering::Order;
 use super::clients::Client;
 
 struct Subscription {
@@ -209,11 +209,7 @@ impl PubSub {
             Event::Invalidate(_) | Event::Propagate(_) => {}
             // The engine has discarded its undelivered events, and with them any markers.
             Event::StreamEnds => self.state.lock().order.reach_latest(),
-            Event::Keyspace {
-                class: MARKER_CLASS,
-                key,
-                ..
-            } => self.state.lock().order.reach_marker(&key),
+            Event::SubscriptionChange(number) => self.state.lock().order.reach(number),
             Event::Publish {
                 channel,
                 payload,
@@ -229,18 +225,9 @@ impl PubSub {
 
     /// Calls `visit` with the channel and the payload of each message for a keyspace notification.
     pub(crate) fn each_notification(&self, event: &Event, mut visit: impl FnMut(&[u8], &[u8])) {
-        let Event::Keyspace {
-            class,
-            event,
-            db,
-            key,
-        } = event
-        else {
+        let Event::Keyspace { event, db, key, .. } = event else {
             return;
         };
-        if *class == MARKER_CLASS {
-            return;
-        }
 
         let flags = *self.notify_flags.lock();
         if flags & notify::KEYSPACE != 0 {

@@ -29,6 +29,9 @@ pub enum Event {
         payload: Bytes,
         sharded: bool,
     },
+    /// Marks the place among the messages of the subscription change with this number. It never
+    /// leaves the node.
+    SubscriptionChange(u64),
     /// An invalidation for client-side caches.
     Invalidate(Invalidation),
     /// Commands for the replication stream that external Redis replicas read.

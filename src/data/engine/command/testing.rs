@@ -222,6 +222,7 @@ impl Shell {
                 Event::Publish { channel, .. } => {
                     format!("publish {}", String::from_utf8_lossy(channel))
                 }
+                Event::SubscriptionChange(number) => format!("subscription change {number}"),
                 Event::Propagate(_) | Event::StreamEnds => "stream".into(),
                 Event::Invalidate(invalidation) => format!("invalidate {:?}", invalidation.keys),
             })

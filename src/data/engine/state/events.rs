@@ -32,6 +32,7 @@ pub fn count_since(state: &mut EngineState, savepoint: &Savepoint) {
     let events = state.pending.events.iter().skip(savepoint.events);
     let sizes = events.map(|event| match event {
         Event::Keyspace { key, .. } => size_of::<Event>() + key.len(),
+        Event::SubscriptionChange(_) => size_of::<Event>(),
         Event::Propagate(unit) => {
             let args = unit.ops.iter().flat_map(|op| &op.args);
             args.map(|arg| size_of_val(arg) + arg.len()).sum()

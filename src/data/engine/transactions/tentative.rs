@@ -26,7 +26,10 @@ impl Changes {
             Event::Publish {
                 channel, payload, ..
             } => channel.len() + payload.len(),
-            Event::Invalidate(_) | Event::Propagate(_) | Event::StreamEnds => 0,
+            Event::SubscriptionChange(_)
+            | Event::Invalidate(_)
+            | Event::Propagate(_)
+            | Event::StreamEnds => 0,
         });
         self.mutations.len() + size_of_val(&self.events[..]) + texts.sum::<usize>()
     }

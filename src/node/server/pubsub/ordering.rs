@@ -23,10 +23,6 @@ use pontoon_engine::state::events;
 use super::{Kind, Maps, PubSub, State, Subscription};
 use crate::clients::Client;
 
-/// A marker is a keyspace notification of this class, which no real one has. Its key is the number
-/// of the change.
-pub(super) const MARKER_CLASS: u32 = 0;
-
 /// The changes that delivery has not reached. A connection runs no further requests until it has
 /// reached theirs, which limits their number.
 #[derive(Default)]
@@ -47,17 +43,11 @@ pub(super) struct Order {
 }
 
 impl Order {
-    pub(super) fn reach_marker(&mut self, key: &[u8]) {
-        if let Ok(number) = key.try_into() {
-            self.reach(u64::from_le_bytes(number));
-        }
-    }
-
     pub(super) fn reach_latest(&mut self) {
         self.reach(self.latest);
     }
 
-    fn reach(&mut self, change: u64) {
+    pub(super) fn reach(&mut self, change: u64) {
         self.reached = self.reached.max(change);
 
         while self
@@ -90,12 +80,7 @@ impl Order {
         if !events::has_undelivered(core) {
             return self.reach_latest();
         }
-        core.publish(Event::Keyspace {
-            class: MARKER_CLASS,
-            event: "",
-            db: 0,
-            key: Bytes::copy_from_slice(&self.latest.to_le_bytes()),
-        });
+        core.publish(Event::SubscriptionChange(self.latest));
     }
 }
 
