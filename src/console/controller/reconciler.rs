@@ -132,8 +132,8 @@ struct Reconciler {
     /// After the loss of a majority, when all nodes with lost disks were first seen to be stopped.
     /// No write can be committed after that time.
     quiet_since: Option<Instant>,
-    /// The current alert conditions, by node ID.
-    conditions: BTreeMap<u64, BTreeMap<alerts::Kind, String>>,
+    /// The current alert conditions.
+    conditions: BTreeMap<alerts::Subject, BTreeMap<alerts::Kind, String>>,
     alerts: alerts::Record,
     /// The history of restarts of hung nodes.
     hangs: liveness::Record,
@@ -336,11 +336,11 @@ impl Reconciler {
             conditions.extend(alerts::cluster_time(id, clock_status(&self.sampler)));
             let shared = deployment.map(|p| colocation_warnings(&p.nodes, observed));
             conditions.extend(alerts::hosts(&shared.unwrap_or_default()));
-            self.conditions.insert(alerts::SERVICE, conditions);
+            self.conditions.insert(alerts::Subject::Service, conditions);
 
             let verified = self.context.backups.verified_ms(id)?;
             let overdue = alerts::full_backup(verified, self.service.created_ms, now_ms());
-            self.conditions.insert(alerts::FULL_BACKUP, overdue);
+            self.conditions.insert(alerts::Subject::FullBackup, overdue);
 
             if service_of(id) == id {
                 let of_pair = self.pairing().conditions(id)?;
@@ -529,7 +529,7 @@ impl Reconciler {
                     &reply.unwrap_or_default(),
                     role_of(view, n.id),
                     committed,
-                    self.conditions.get(&n.id),
+                    self.conditions.get(&alerts::Subject::Node(n.id)),
                 )
             };
             p.nodes.iter().map(node).collect()

@@ -25,7 +25,7 @@ use pontoon_console_controller::reconciler::observe::{
 };
 use pontoon_console_controller::reconciler::status::colocation_warnings;
 use pontoon_console_db::ARCHIVED;
-use pontoon_console_monitoring::alerts::{self, Kind};
+use pontoon_console_monitoring::alerts::{self, Kind, Subject};
 use pontoon_console_monitoring::availability::{self, Expectation, Scope};
 use pontoon_console_monitoring::metrics_history::{Sampler, clock_status};
 use pontoon_console_provisioning::now_ms;
@@ -61,7 +61,7 @@ const OPERATOR_TIMEOUT: Duration = Duration::from_secs(60);
 /// The annotation with which the chart's admission policy lets a source be deleted.
 const ALLOW_DELETION: &str = "pontoon.dev/allow-deletion";
 
-type Conditions = BTreeMap<u64, BTreeMap<Kind, String>>;
+type Conditions = BTreeMap<Subject, BTreeMap<Kind, String>>;
 
 /// A failure that prevents the console from reading or changing the `Cache`.
 struct Problem {
@@ -598,9 +598,9 @@ impl Monitor {
             {
                 own.extend(alerts::archive(last, self.service.created_ms, now_ms()));
                 let overdue = alerts::full_backup(verified, self.service.created_ms, now_ms());
-                troubles.insert(alerts::FULL_BACKUP, overdue);
+                troubles.insert(Subject::FullBackup, overdue);
             }
-            troubles.insert(alerts::SERVICE, own);
+            troubles.insert(Subject::Service, own);
             if !self.is_derived() {
                 troubles.extend(self.context.pair_conditions(&self.service.id));
             }
@@ -683,7 +683,7 @@ fn nodes_of(
             &reported,
             role,
             committed(view),
-            troubles.get(&id),
+            troubles.get(&Subject::Node(id)),
         );
 
         node.running |= node.answers;

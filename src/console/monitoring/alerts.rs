@@ -41,21 +41,24 @@ const CERTIFICATE_ALERT_S: u64 = 14 * 24 * 3600;
 const ARCHIVE_LATE_MS: i64 = 15 * 60 * 1000;
 /// The alert delay for service-level conditions, which allows for a console or service restart.
 const SERVICE_ALERT_DELAY: Duration = Duration::from_secs(60);
-/// The pseudo node ID under which service-level conditions are recorded.
-pub const SERVICE: u64 = 0;
-/// The pseudo node ID of an overdue full backup. That has no [`Kind`] of its own, but must be
-/// reported independently of an overdue log.
-pub const FULL_BACKUP: u64 = u64::MAX;
-/// The pseudo node IDs of a standby region that lags, that has stopped following, whose password
-/// has been revoked, and that lacks its source's encryption or memory. Each is reported
-/// independently of the others.
-pub const REGION_LAG: u64 = FULL_BACKUP - 1;
-pub const REGION_STOPPED: u64 = FULL_BACKUP - 2;
-pub const REGION_PASSWORD: u64 = FULL_BACKUP - 3;
-pub const REGION_UNENCRYPTED: u64 = FULL_BACKUP - 4;
-pub const REGION_SMALLER: u64 = FULL_BACKUP - 5;
 /// The tolerated replication lag, in log entries.
 pub const LAG_MAX: u64 = 10_000;
+
+/// What an alert condition is about. Each subject is reported independently of the others.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Subject {
+    Service,
+    Node(u64),
+    /// A standby region has less memory than its source.
+    RegionSmaller,
+    /// A standby region lacks its source's encryption.
+    RegionUnencrypted,
+    /// The password of a standby region has been revoked.
+    RegionPassword,
+    RegionStopped,
+    RegionLag,
+    FullBackup,
+}
 
 /// The kinds of alert conditions.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -189,7 +192,7 @@ pub fn hosts(shared: &[String]) -> Option<(Kind, String)> {
 
 /// Tracks a service's alert conditions and which of them have been reported.
 #[derive(Debug, Default)]
-pub struct Record(BTreeMap<(u64, Kind), Condition>);
+pub struct Record(BTreeMap<(Subject, Kind), Condition>);
 
 #[derive(Debug)]
 struct Condition {
@@ -200,11 +203,11 @@ struct Condition {
     is_reported: bool,
 }
 
-fn report(event: &str, node: u64, text: &str) -> Report {
+fn report(event: &str, subject: Subject, text: &str) -> Report {
     let mut details = Details::of(event);
-    if node == SERVICE || (REGION_SMALLER..=FULL_BACKUP).contains(&node) {
+    let Subject::Node(node) = subject else {
         return Report::new(text, details);
-    }
+    };
 
     details.node = Some(node);
     Report::new(format!("node {node}: {text}"), details)
@@ -213,22 +216,25 @@ fn report(event: &str, node: u64, text: &str) -> Report {
 impl Record {
     /// Whether the condition is active on the node and has been reported.
     pub fn lasts(&self, node: u64, kind: Kind) -> bool {
-        let condition = self.0.get(&(node, kind));
+        let condition = self.0.get(&(Subject::Node(node), kind));
         condition.is_some_and(|t| t.is_active && t.is_reported)
     }
 
     /// When the condition became active on the node, or `None` if it is not active.
     pub fn since(&self, node: u64, kind: Kind) -> Option<Instant> {
-        let condition = self.0.get(&(node, kind)).filter(|t| t.is_active)?;
+        let condition = self
+            .0
+            .get(&(Subject::Node(node), kind))
+            .filter(|t| t.is_active)?;
         Some(condition.since)
     }
 
-    /// Records the `current` conditions by node ID and returns the texts of the events that are
-    /// due. Nodes that are missing from `current` are forgotten.
+    /// Records the `current` conditions by subject and returns the texts of the events that are
+    /// due. Subjects that are missing from `current` are forgotten.
     pub fn update(
         &mut self,
         at: Instant,
-        current: &BTreeMap<u64, BTreeMap<Kind, String>>,
+        current: &BTreeMap<Subject, BTreeMap<Kind, String>>,
     ) -> Vec<String> {
         let reports = self.take_reports(at, current);
         reports.into_iter().map(|report| report.text).collect()
@@ -238,14 +244,15 @@ impl Record {
     pub(crate) fn take_reports(
         &mut self,
         at: Instant,
-        current: &BTreeMap<u64, BTreeMap<Kind, String>>,
+        current: &BTreeMap<Subject, BTreeMap<Kind, String>>,
     ) -> Vec<Report> {
         let mut reports = Vec::new();
-        self.0.retain(|(node, _), _| current.contains_key(node));
+        self.0
+            .retain(|(subject, _), _| current.contains_key(subject));
 
-        for (node, troubles) in current {
+        for (subject, troubles) in current {
             for (kind, text) in troubles {
-                let condition = self.0.entry((*node, *kind)).or_insert(Condition {
+                let condition = self.0.entry((*subject, *kind)).or_insert(Condition {
                     text: String::new(),
                     since: at,
                     is_active: true,
@@ -260,13 +267,13 @@ impl Record {
                     && at.saturating_duration_since(condition.since) >= kind.alert_delay()
                 {
                     condition.is_reported = true;
-                    reports.push(report(PROBLEM, *node, text));
+                    reports.push(report(PROBLEM, *subject, text));
                 }
             }
         }
 
-        self.0.retain(|(node, kind), condition| {
-            if current[node].contains_key(kind) {
+        self.0.retain(|(subject, kind), condition| {
+            if current[subject].contains_key(kind) {
                 return true;
             }
             if condition.is_active {
@@ -276,7 +283,7 @@ impl Record {
             let resolved = at.saturating_duration_since(condition.since) >= ALERT_DELAY;
             if resolved && condition.is_reported {
                 let text = format!("resolved: {}", condition.text);
-                reports.push(report(RESOLVED, *node, &text));
+                reports.push(report(RESOLVED, *subject, &text));
             }
             condition.is_reported && !resolved
         });
@@ -322,12 +329,12 @@ mod tests {
 
         let mut record = Record::default();
         let start = Instant::now();
-        let current = BTreeMap::from([(SERVICE, late)]);
+        let current = BTreeMap::from([(Subject::Service, late)]);
         assert!(record.update(start, &current).is_empty());
         let reports = record.update(start + SERVICE_ALERT_DELAY, &current);
         assert_eq!(reports, ["the log has not been archived for 16 minutes"]);
 
-        let resolved = BTreeMap::from([(SERVICE, BTreeMap::new())]);
+        let resolved = BTreeMap::from([(Subject::Service, BTreeMap::new())]);
         assert!(
             record
                 .update(start + SERVICE_ALERT_DELAY, &resolved)
@@ -368,7 +375,7 @@ mod tests {
         assert_eq!(hosts(&[]), None);
         let shared = ["nodes 1 and 2 share the host a".to_string()];
         let conditions = BTreeMap::from([(kind, text.clone()), hosts(&shared).unwrap()]);
-        let current = BTreeMap::from([(SERVICE, conditions)]);
+        let current = BTreeMap::from([(Subject::Service, conditions)]);
         let mut record = Record::default();
         let start = Instant::now();
         assert!(record.update(start, &current).is_empty());
@@ -414,8 +421,9 @@ mod tests {
     fn a_lasting_condition_is_reported_once_and_resolved_once() {
         let start = Instant::now();
         let at = |s: u64| start + Duration::from_secs(s);
-        let unhealthy = BTreeMap::from([(2, troubles(&reply("disk low", 0, 0), 0, 0))]);
-        let healthy = BTreeMap::from([(2, BTreeMap::new())]);
+        let unhealthy =
+            BTreeMap::from([(Subject::Node(2), troubles(&reply("disk low", 0, 0), 0, 0))]);
+        let healthy = BTreeMap::from([(Subject::Node(2), BTreeMap::new())]);
         let mut record = Record::default();
 
         assert!(record.update(at(0), &unhealthy).is_empty());

@@ -18,7 +18,7 @@ use pontoon_control::model::Service;
 use pontoon_control::planner::ServiceStatus;
 
 use crate::alerts::thresholds::Thresholds;
-use crate::alerts::{Kind, Record};
+use crate::alerts::{Kind, Record, Subject};
 use crate::metrics_history::store::History;
 use crate::metrics_history::{Metrics, Range, Sample, Sampler, total};
 
@@ -147,7 +147,7 @@ impl Monitoring {
         &self,
         id: &str,
         record: &mut Record,
-        conditions: &BTreeMap<u64, BTreeMap<Kind, String>>,
+        conditions: &BTreeMap<Subject, BTreeMap<Kind, String>>,
     ) {
         for report in record.take_reports(Instant::now(), conditions) {
             self.events.note_report(id, PROBLEM, report);

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::time::Instant;
 
 use pontoon_admin_client::Topology;
-use pontoon_console_monitoring::alerts::{self, Kind};
+use pontoon_console_monitoring::alerts::{self, Kind, Subject};
 use pontoon_console_provisioning::now_ms;
 use pontoon_console_provisioning::provider::{DeployedNode, Deployment};
 use pontoon_control::model::{DesiredState, Node, Service};
@@ -164,20 +164,23 @@ pub fn role_of(view: &Topology, id: u64) -> String {
 }
 
 /// The alert conditions of each node.
-pub fn node_conditions(view: &Topology) -> BTreeMap<u64, BTreeMap<Kind, String>> {
+pub fn node_conditions(view: &Topology) -> BTreeMap<Subject, BTreeMap<Kind, String>> {
     let now = Instant::now();
     let now_ms = now_ms();
     let committed = committed(view);
     let conditions_of = |(id, observed): (&u64, &pontoon_admin_client::ObservedNode)| {
         if !observed.answers(now) {
-            return Some((*id, alerts::silent()));
+            return Some((Subject::Node(*id), alerts::silent()));
         }
 
         let reply = observed.status.as_ref()?;
         let heard = observed.heard?;
         let age = i64::try_from(now.saturating_duration_since(heard).as_millis()).ok()?;
         let lag = lag_of(committed, reply);
-        Some((*id, alerts::troubles(reply, now_ms - age, lag)))
+        Some((
+            Subject::Node(*id),
+            alerts::troubles(reply, now_ms - age, lag),
+        ))
     };
     view.nodes.iter().filter_map(conditions_of).collect()
 }

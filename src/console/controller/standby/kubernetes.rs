@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use pontoon_console_monitoring::alerts::Kind;
+use pontoon_console_monitoring::alerts::{Kind, Subject};
 use pontoon_console_provisioning::Error;
 use pontoon_console_provisioning::catalog::kubernetes::RegionConfig;
 use pontoon_console_service_state::remote::RemotePair;
@@ -92,8 +92,8 @@ impl LoopContext {
         Ok(())
     }
 
-    /// The alert conditions of the pair of `id`, by their pseudo node IDs.
-    pub fn pair_conditions(&self, id: &str) -> Vec<(u64, BTreeMap<Kind, String>)> {
+    /// The alert conditions of the pair of `id`.
+    pub fn pair_conditions(&self, id: &str) -> Vec<(Subject, BTreeMap<Kind, String>)> {
         let conditions = self.pairing().conditions(id);
         conditions.map(Vec::from).unwrap_or_default()
     }

@@ -8,7 +8,7 @@ use serde::Serialize;
 use utoipa::ToSchema;
 
 use pontoon_common::time::stamp;
-use pontoon_console_monitoring::alerts::{self, Kind};
+use pontoon_console_monitoring::alerts::{Kind, Subject};
 use pontoon_console_provisioning::now_ms;
 use pontoon_console_provisioning::provider::ShardPorts;
 use pontoon_console_service_state::pairs::{Observed, Pair, PairRole, Unreplicated};
@@ -189,8 +189,8 @@ impl Pairing<'_> {
         }))
     }
 
-    /// The alert conditions of the service `id`, by their pseudo node IDs. Without a primary, the
-    /// last ones remain.
+    /// The alert conditions of the service `id`, by subject. Without a primary, the last ones
+    /// remain.
     pub(crate) fn conditions(&self, id: &str) -> anyhow::Result<[Conditions; 5]> {
         let pairs = &self.services.pairs;
         let observed = pairs.observed(id);
@@ -223,24 +223,24 @@ impl Pairing<'_> {
             format!("the standby region is over {seconds} s behind; {cause}")
         });
 
-        let condition = |node, text: Option<String>| {
+        let condition = |subject, text: Option<String>| {
             (
-                node,
+                subject,
                 BTreeMap::from_iter(text.map(|text| (Kind::Lag, text))),
             )
         };
         Ok([
-            condition(alerts::REGION_LAG, late),
-            condition(alerts::REGION_STOPPED, stopped),
-            condition(alerts::REGION_PASSWORD, password),
-            condition(alerts::REGION_UNENCRYPTED, unencrypted),
-            condition(alerts::REGION_SMALLER, smaller),
+            condition(Subject::RegionLag, late),
+            condition(Subject::RegionStopped, stopped),
+            condition(Subject::RegionPassword, password),
+            condition(Subject::RegionUnencrypted, unencrypted),
+            condition(Subject::RegionSmaller, smaller),
         ])
     }
 }
 
-/// A pseudo node ID with its alert conditions.
-type Conditions = (u64, BTreeMap<Kind, String>);
+/// A subject with its alert conditions.
+type Conditions = (Subject, BTreeMap<Kind, String>);
 
 #[cfg(test)]
 mod tests {
