@@ -116,10 +116,12 @@ pub enum Error {
     /// A value of a type that Pontoon does not have.
     #[error("{}", describe_unknown(*.0))]
     Unknown(u8),
-    /// A module's value that Pontoon cannot load. This holds the name of its type. For a document
-    /// or a filter, a colon and the reason follow.
+    /// A value of a module that Pontoon does not have. This holds the name of its type.
     #[error("unsupported value of the module {0}")]
     Module(String),
+    /// A document or a filter that cannot be loaded. `id` is the ID of its module type.
+    #[error("unsupported value of the module {}: {reason}", module::name(*.id))]
+    RefusedModuleValue { id: u64, reason: String },
     /// The decoded value would exceed the size limit.
     #[error("the value exceeds the size limit")]
     TooLarge,
@@ -136,7 +138,8 @@ impl Error {
     /// TYPE command reports it.
     pub fn unsupported_type(&self) -> Option<String> {
         match self {
-            Error::Module(text) => text.split(':').next().map(String::from),
+            Error::Module(name) => Some(name.clone()),
+            Error::RefusedModuleValue { id, .. } => Some(module::name(*id)),
             Error::Unknown(kind::ARRAY) => Some("array".into()),
             _ => None,
         }

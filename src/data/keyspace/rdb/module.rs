@@ -116,8 +116,8 @@ pub(super) fn for_each_piece(value: &ModuleValue, mut visit: impl FnMut(Piece<'_
     });
 }
 
-/// Decodes a module's value after its type byte. An inner `Err` is an [`Error::Module`] for a value
-/// that was skipped. After an outer `Err`, the input cannot be read further.
+/// Decodes a module's value after its type byte. An inner `Err` says why the value was skipped.
+/// After an outer `Err`, the input cannot be read further.
 pub(super) fn read<R: Read>(input: &mut Input<R>) -> Result<Result<Value, Error>, Error> {
     let id = input.count()?;
     if ![JSON_ID, CBOR_JSON_ID, BLOOM_ID].contains(&id) {
@@ -161,17 +161,9 @@ fn unknown_type(id: u64) -> Error {
     Error::Module(name(id))
 }
 
-/// The reason follows the name, which cannot contain a colon.
 fn refused(id: u64, reason: &str) -> Error {
-    Error::Module(format!("{}: {reason}", name(id)))
-}
-
-/// If `error` is about a document or a filter, returns why that value cannot be loaded.
-pub fn refusal_reason(error: &Error) -> Option<&str> {
-    match error {
-        Error::Module(text) => Some(text.split_once(": ")?.1),
-        _ => None,
-    }
+    let reason = reason.to_string();
+    Error::RefusedModuleValue { id, reason }
 }
 
 enum Field {

@@ -7,7 +7,7 @@
 use anyhow::bail;
 
 use pontoon_common::clock::now_ms;
-use pontoon_keyspace::rdb::{module, payload};
+use pontoon_keyspace::rdb::{self, payload};
 use pontoon_keyspace::types::Limits;
 use pontoon_module::ValueType;
 use pontoon_psync::Conn;
@@ -154,7 +154,7 @@ fn decode(dump: &[u8], expiry: Expiry) -> Option<Fetched> {
         Err(error) => match error.unsupported_type()? {
             // JSON.GET returns text, whatever the version of the source's RDB format.
             name if name == ValueType::Json.name() => None,
-            _ if module::refusal_reason(&error).is_some() => {
+            _ if matches!(error, rdb::Error::RefusedModuleValue { .. }) => {
                 Some(Fetched::Unreadable(error.to_string()))
             }
             name => Some(plain::unsupported(&name)),

@@ -231,10 +231,12 @@ pub(super) fn restore(
 }
 
 fn decoding_failed(error: &rdb::Error) -> CommandError {
-    match rdb::module::refusal_reason(error) {
-        Some(reason) => CommandError::text(format!("ERR Bad data format: {reason}")),
-        None if rdb::budget::is_refusal(error) => CommandError::NO_MEMORY,
-        None => BAD_FORMAT,
+    match error {
+        rdb::Error::RefusedModuleValue { reason, .. } => {
+            CommandError::text(format!("ERR Bad data format: {reason}"))
+        }
+        _ if rdb::budget::is_refusal(error) => CommandError::NO_MEMORY,
+        _ => BAD_FORMAT,
     }
 }
 
