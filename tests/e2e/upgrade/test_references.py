@@ -35,6 +35,8 @@ INFO_FAMILIES = {
     "lockstat_CAUSE": r"lockstat_.+",
     "slaveN": r"slave\d+",
 }
+# The meaning that a rewrite of the page gives to a new field of INFO.
+UNDESCRIBED = "Not described yet."
 # The fields of INFO that only appear during a fault, a copy, or with a rare setting.
 UNOBSERVED_INFO = {
     "Errorstats": "errorstat_CODE",
@@ -135,14 +137,14 @@ def assert_info_page(replies):
     meanings, blocks = info_fields(), []
     for title, names in sorted(sections.items()):
         blocks.append(f"## {title}")
-        own = {name: meanings.get(name, "TODO") for name in sorted(names)}
+        own = {name: meanings.get(name, UNDESCRIBED) for name in sorted(names)}
         if as_in_redis := [name for name, meaning in own.items() if meaning is None]:
             blocks.append(paragraph(f"{AS_IN_REDIS} {quoted(as_in_redis)}."))
         if rows := [(f"`{name}`", meaning) for name, meaning in own.items() if meaning]:
             blocks.append(table(["Field", "Meaning"], rows))
 
     assert_is_checked_in("info", blocks)
-    assert "TODO" not in info_fields().values(), "describe the new fields on the page"
+    assert UNDESCRIBED not in info_fields().values(), "describe the new fields on the page"
 
 
 def test_the_pages_about_metrics_and_info_are_current(launch, new_cluster, new_console):
