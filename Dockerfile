@@ -1,7 +1,7 @@
 # The image for nodes, the gateway, the operator and the tools: one binary, run by an unprivileged
 # user.
 #
-#   docker build -t pontoon:local .                        compiles Pontoon, without `pontoon bench`
+#   docker build -t pontoon:local .                        compiles Pontoon, without pontoon-bench
 #   docker build -t pontoon:local -f Dockerfile \
 #       --target runtime-prebuilt DIR                      packs DIR/pontoon, which was built before
 #
@@ -98,14 +98,14 @@ RUN command -v clang >/dev/null && command -v protoc >/dev/null \
 WORKDIR /src
 # The dependencies come first, so that a change to the source does not compile RocksDB again.
 COPY --from=manifests /manifests .
-RUN cargo build --release --locked --no-default-features
+RUN cargo build --release --locked --bin pontoon
 # Profile-guided optimization doubles the time of the next step. `--build-arg PONTOON_PGO=no` skips
 # it, and so does a toolchain for which rustup cannot add the component.
 ARG PONTOON_PGO=yes
 RUN [ "$PONTOON_PGO" = no ] || rustup component add llvm-tools || true
 COPY . .
 RUN find proto src -name '*.rs' -exec touch {} + \
-    && cluster/build-release --no-default-features \
+    && cluster/build-release --bin pontoon \
     && install -D target/release/pontoon /out/pontoon
 
 FROM server-base AS server

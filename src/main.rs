@@ -1,6 +1,6 @@
 //! The entry point of the `pontoon` binary.
 
-#[path = "tools/cli/allocator.rs"]
+#[path = "tools/cli-base/allocator.rs"]
 mod allocator;
 
 fn main() -> std::process::ExitCode {

@@ -291,11 +291,29 @@ fn the_reduced_binary_leaves_out_what_is_slow_to_compile() {
         "openidconnect",
         "hickory-server",
         "instant-acme",
-        "pontoon-bench",
     ] {
         assert!(full.contains(slow), "the full binary lacks {slow}");
         assert!(!reduced.contains(slow), "pontoon-cli depends on {slow}");
     }
+}
+
+#[test]
+fn no_other_program_links_the_benchmarks() {
+    let lock = read_toml("Cargo.lock");
+    let bench = toml::Value::from("pontoon-bench");
+    let mut users = Vec::new();
+    for package in lock["package"].as_array().unwrap() {
+        let names = package.get("dependencies").and_then(toml::Value::as_array);
+        if names.is_some_and(|names| names.contains(&bench)) {
+            users.push(package["name"].as_str().unwrap());
+        }
+    }
+    assert_eq!(users, ["pontoon-cli-full"]);
+
+    // Cargo.lock includes the dependencies of tests, and that crate's tests write the reference.
+    let manifest = read_toml("src/tools/cli-full/Cargo.toml");
+    assert!(manifest["dev-dependencies"].get("pontoon-bench").is_some());
+    assert!(manifest["dependencies"].get("pontoon-bench").is_none());
 }
 
 #[test]

@@ -157,7 +157,8 @@ class Checkout:
         for name, text in PROGRAMS.items():
             write(top / "cache/tools/bin" / name, text)
         harnesses = ("chaos", "differential", "simulation")
-        for name in ("pontoon", "pontoon-reduced", "terraform-provider-pontoon", *harnesses):
+        programs = ("pontoon", "pontoon-bench", "pontoon-reduced", "terraform-provider-pontoon")
+        for name in (*programs, *harnesses):
             write(top / "cache/target/debug" / name, "")
         self.control.mkdir()
         self.variables = {

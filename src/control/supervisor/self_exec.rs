@@ -1,7 +1,8 @@
 //! Runs this binary as a child process, for work that must outlive its caller (a supervisor) or
 //! whose memory should be returned when it ends (a restore).
 //!
-//! - The child is always of the parent's release, even after the binary was replaced on disk.
+//! - Unless the caller names another binary, the child is always of the parent's release, even
+//!   after the binary was replaced on disk.
 //! - A parent that sets `REPORT_VARIABLE` receives reports as lines of JSON on the child's
 //!   standard output. Standard error is unchanged, because earlier consoles read its last line.
 
@@ -82,27 +83,33 @@ pub fn is_replaced(exe: &Path) -> bool {
     exe.to_string_lossy().ends_with(" (deleted)")
 }
 
-/// Runs this binary with `args` and returns its standard output.
+/// Runs the `pontoon` binary at `program` with `args`, for a caller that is not that binary.
+/// Returns its standard output.
 ///
 /// # Errors
 /// Fails with an [`Error`] if the command exits with a nonzero status or times out.
-pub async fn ours(args: &[String], timeout: Duration) -> anyhow::Result<Vec<u8>> {
-    run(args, &[0], |operation, _| time_out(operation, timeout)).await
+pub async fn output_of(
+    program: &Path,
+    args: &[String],
+    timeout: Duration,
+) -> anyhow::Result<Vec<u8>> {
+    let abort = |operation, _| time_out(operation, timeout);
+    run(command_of(program), args, &[0], abort).await
 }
 
-/// Like [`ours`], but also accepts exit code 3, with which a command reports a negative result,
-/// such as a check that found a problem.
+/// Runs this binary with `args` and returns its standard output. Accepts exit code 3, with which a
+/// command reports a negative result, such as a check that found a problem.
 ///
 /// # Errors
 /// Fails with an [`Error`] if the command fails or times out.
 pub async fn asked(args: &[String], timeout: Duration) -> anyhow::Result<Vec<u8>> {
-    run(args, &[0, NEGATIVE], |operation, _| {
+    run(command()?, args, &[0, NEGATIVE], |operation, _| {
         time_out(operation, timeout)
     })
     .await
 }
 
-/// Like [`ours`], but with a watchdog instead of a fixed timeout. `watchdog` gets the child's
+/// Runs this binary with `args` and returns its standard output. `watchdog` gets the child's
 /// process ID. If its future completes, the child is killed, and the returned text becomes the
 /// error.
 pub async fn watched<F: Future<Output = String>>(
@@ -113,7 +120,7 @@ pub async fn watched<F: Future<Output = String>>(
         let why = watchdog(pid).await;
         anyhow::anyhow!("{operation} {why}")
     };
-    run(args, &[0], abort).await
+    run(command()?, args, &[0], abort).await
 }
 
 async fn time_out(operation: String, timeout: Duration) -> anyhow::Error {
@@ -124,13 +131,19 @@ async fn time_out(operation: String, timeout: Duration) -> anyhow::Error {
 
 /// A command for this binary that sends reports to its piped standard output.
 pub(crate) fn command() -> anyhow::Result<Command> {
-    let mut command = Command::new(path().context("cannot locate the pontoon binary")?);
+    let program = path().context("cannot locate the pontoon binary")?;
+    Ok(command_of(&program))
+}
+
+fn command_of(program: &Path) -> Command {
+    let mut command = Command::new(program);
     command.env(REPORT_VARIABLE, "1");
     command.stdin(Stdio::null()).stdout(Stdio::piped());
-    Ok(command)
+    command
 }
 
 async fn run<F: Future<Output = anyhow::Error>>(
+    mut command: Command,
     args: &[String],
     accepted: &[i32],
     abort: impl FnOnce(String, u32) -> F,
@@ -141,7 +154,6 @@ async fn run<F: Future<Output = anyhow::Error>>(
     let operation = format!("`pontoon {}`", words.join(" "));
     let context = || format!("cannot run {operation}");
 
-    let mut command = command()?;
     command.args(args).stderr(Stdio::piped()).kill_on_drop(true);
     let child = command.spawn().with_context(context)?;
     let aborted = abort(operation.clone(), child.id().unwrap_or_default());

@@ -12,7 +12,6 @@ use serde_json::Value as Json;
 
 use pontoon_common::secret;
 use pontoon_control::plan::Plan;
-use pontoon_supervisor::self_exec::ours;
 use pontoon_term::{ExitStatus, print};
 
 use super::impact::{self, HalfLoad};
@@ -125,7 +124,7 @@ pub(crate) async fn run_backup_command(
 ) -> anyhow::Result<Json> {
     let words = ["backup".to_string(), verb.to_string()];
     let all = [&words, store, args].concat();
-    let stdout = ours(&all, impact::OPERATION_TIMEOUT).await;
+    let stdout = super::run_pontoon(&all).await;
     let stdout = stdout.with_context(|| format!("backup {verb}"))?;
     Ok(serde_json::from_slice(&stdout)?)
 }

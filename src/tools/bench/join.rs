@@ -14,7 +14,6 @@ use pontoon_admin_client::grpc::LAG_MAX;
 use pontoon_control::plan::Plan;
 use pontoon_proto::{AddRequest, Empty, NodeRequest, PromoteRequest};
 use pontoon_supervisor as supervisor;
-use pontoon_supervisor::self_exec::ours;
 use pontoon_term::{ExitStatus, print};
 
 use super::goal::Goal;
@@ -169,7 +168,7 @@ impl Node {
             format!("--node={id}"),
             format!("--dir={}", dir.display()),
         ];
-        let issued = ours(&certs, OPERATION_TIMEOUT).await;
+        let issued = super::run_pontoon(&certs).await;
         issued.context("cannot issue a certificate for the new node")?;
 
         let ports = supervisor::free_ports(3)?;
@@ -227,7 +226,7 @@ async fn run_admin_command(dir: &Path, verb: &str) -> anyhow::Result<Json> {
         "--output=json".to_string(),
         format!("--dir={}", dir.display()),
     ];
-    let stdout = ours(&args, OPERATION_TIMEOUT).await;
+    let stdout = super::run_pontoon(&args).await;
     let stdout = stdout.with_context(|| format!("admin {verb}"))?;
     Ok(serde_json::from_slice(&stdout)?)
 }

@@ -1,5 +1,5 @@
-//! `pontoon bench`: runs Pontoon and Redis side by side on this machine, over TLS and on the same
-//! disk.
+//! The program `pontoon-bench`, which `pontoon bench` starts. It runs Pontoon and Redis side by
+//! side on this machine, over TLS and on the same disk.
 //!
 //! - Results are ratios between back-to-back runs, because a machine's speed drifts by more than a
 //!   few percent over time.
@@ -82,10 +82,14 @@ mod workload;
 mod zones;
 
 use std::path::PathBuf;
+use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 use anyhow::{bail, ensure};
+use clap::CommandFactory;
 
+use pontoon_cli_base::{BENCH_BINARY_VARIABLE, man};
+use pontoon_supervisor::self_exec;
 use pontoon_term::{ExitStatus, shutdown_signal};
 
 /// Benchmark Pontoon against Redis and Valkey on this machine
@@ -96,8 +100,12 @@ use pontoon_term::{ExitStatus, shutdown_signal};
 ///
 /// A result is invalid, and the exit code is 3, if the load generator cannot reach 1.3 times the
 /// fastest measured rate, or if the store's backlog grows by more than one write buffer.
-#[derive(Debug, clap::Args)]
+#[derive(Debug, clap::Parser)]
 #[command(
+    name = "bench",
+    bin_name = "pontoon bench",
+    display_name = "pontoon-bench",
+    max_term_width = 100,
     args_conflicts_with_subcommands = true,
     after_help = "\
 Examples:
@@ -129,7 +137,7 @@ Examples:
   pontoon bench commands              compare every command on a large value
   pontoon bench chart report.json     draw a saved comparison as SVG"
 )]
-pub struct Args {
+struct Args {
     #[command(flatten)]
     compare: compare::CompareArgs,
     #[command(subcommand)]
@@ -161,10 +169,22 @@ enum Benchmark {
     Tiering(tiering::Args),
     Recovery(recovery::Args),
     Chart(chart::Args),
+    #[command(hide = true)]
+    Man(man::Args),
+}
+
+/// Returns the definition of the command line.
+pub fn command() -> clap::Command {
+    Args::command()
+}
+
+/// Parses the command line, runs the benchmark and returns its exit code.
+pub fn main() -> ExitCode {
+    pontoon_cli_base::main(run)
 }
 
 /// Runs the benchmark that `args` selects.
-pub fn run(args: Args) -> anyhow::Result<ExitStatus> {
+fn run(args: Args) -> anyhow::Result<ExitStatus> {
     pontoon_term::runtime(1)?.block_on(async {
         let measured = async {
             match &args.benchmark {
@@ -191,6 +211,7 @@ pub fn run(args: Args) -> anyhow::Result<ExitStatus> {
                 Some(Benchmark::Tiering(args)) => tiering::run(args).await,
                 Some(Benchmark::Recovery(args)) => recovery::run(args).await,
                 Some(Benchmark::Chart(args)) => chart::run(args),
+                Some(Benchmark::Man(args)) => man::run(args, command()),
             }
         };
 
@@ -202,12 +223,18 @@ pub fn run(args: Args) -> anyhow::Result<ExitStatus> {
     })
 }
 
-/// The binary that runs the nodes: the one in `PONTOON_BENCH_BINARY`, or else this one.
+/// The binary that runs the nodes: the one that `pontoon bench` or the user has named, or else the
+/// one beside this program.
 fn node_binary() -> std::io::Result<PathBuf> {
-    match std::env::var_os("PONTOON_BENCH_BINARY") {
+    match std::env::var_os(BENCH_BINARY_VARIABLE) {
         Some(path) if !path.is_empty() => std::path::absolute(path),
-        _ => std::env::current_exe(),
+        _ => Ok(std::env::current_exe()?.with_file_name("pontoon")),
     }
+}
+
+/// Runs a command of the nodes' binary, and returns its standard output.
+async fn run_pontoon(args: &[String]) -> anyhow::Result<Vec<u8>> {
+    self_exec::output_of(&node_binary()?, args, impact::OPERATION_TIMEOUT).await
 }
 
 const POLL_INTERVAL: Duration = Duration::from_millis(10);

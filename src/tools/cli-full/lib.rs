@@ -16,10 +16,6 @@ struct Full;
 impl Edition for Full {
     type Operator = operator::Args;
     type Pod = pod::Args;
-    #[cfg(feature = "bench")]
-    type Bench = pontoon_bench::Args;
-    #[cfg(not(feature = "bench"))]
-    type Bench = pontoon_cli::Absent;
 
     fn operator(args: Self::Operator) -> anyhow::Result<ExitStatus> {
         operator::run(args)
@@ -27,13 +23,6 @@ impl Edition for Full {
 
     fn pod(args: Self::Pod) -> anyhow::Result<ExitStatus> {
         pod::run(args)
-    }
-
-    fn bench(args: Self::Bench) -> anyhow::Result<ExitStatus> {
-        #[cfg(feature = "bench")]
-        return pontoon_bench::run(args);
-        #[cfg(not(feature = "bench"))]
-        return pontoon_cli::Reduced::bench(args);
     }
 
     fn console_integrations() -> Integrations {
@@ -51,7 +40,15 @@ pub fn main() -> std::process::ExitCode {
     pontoon_cli::main::<Full>()
 }
 
+/// The command line as users see it, with the subcommands and flags of `pontoon-bench`.
 #[cfg(test)]
 fn command() -> clap::Command {
-    pontoon_cli::command::<Full>()
+    pontoon_cli::command::<Full>().mut_subcommands(|subcommand| {
+        if subcommand.get_name() != "bench" {
+            return subcommand;
+        }
+        let program = pontoon_bench::command();
+        assert_eq!(subcommand.get_about(), program.get_about());
+        program
+    })
 }

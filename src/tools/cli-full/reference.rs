@@ -122,7 +122,6 @@ mod tests {
     use super::*;
 
     #[test]
-    #[cfg_attr(not(feature = "bench"), ignore = "the page includes `pontoon bench`")]
     fn the_command_line_page_is_current() {
         commands::page().assert_is_checked_in("cli.md");
     }

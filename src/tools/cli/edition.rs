@@ -15,11 +15,9 @@ use pontoon_term::ExitStatus;
 pub trait Edition {
     type Operator: clap::Args;
     type Pod: clap::Args;
-    type Bench: clap::Args;
 
     fn operator(args: Self::Operator) -> anyhow::Result<ExitStatus>;
     fn pod(args: Self::Pod) -> anyhow::Result<ExitStatus>;
-    fn bench(args: Self::Bench) -> anyhow::Result<ExitStatus>;
     fn console_integrations() -> Integrations;
 }
 
@@ -29,7 +27,6 @@ pub struct Reduced;
 impl Edition for Reduced {
     type Operator = Absent;
     type Pod = Absent;
-    type Bench = Absent;
 
     fn operator(_: Absent) -> anyhow::Result<ExitStatus> {
         Err(Absent::error("operator"))
@@ -37,10 +34,6 @@ impl Edition for Reduced {
 
     fn pod(_: Absent) -> anyhow::Result<ExitStatus> {
         Err(Absent::error("pod"))
-    }
-
-    fn bench(_: Absent) -> anyhow::Result<ExitStatus> {
-        Err(Absent::error("bench"))
     }
 
     fn console_integrations() -> Integrations {
@@ -61,7 +54,7 @@ pub struct Absent {
 
 impl Absent {
     /// Returns the error for a use of the missing subcommand `name`.
-    pub fn error(name: &str) -> anyhow::Error {
+    fn error(name: &str) -> anyhow::Error {
         anyhow!(
             "this build of pontoon does not include `pontoon {name}`; build the full binary with \
              `{BUILD_FULL_BINARY}`"

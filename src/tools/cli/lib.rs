@@ -1,10 +1,6 @@
 //! The `pontoon` command line, apart from what an [`Edition`] supplies.
 //!
-//! - Results go to standard output; progress, warnings and errors go to standard error.
-//! - Exit codes: 0 success; 1 failure, with the reason; 2 invalid usage; 3 the command ran and the
-//!   result is negative (digests differ, there is no primary, nothing is running).
-//! - With `--output json`, an error is a line of JSON.
-//! - Nothing is retried silently.
+//! It follows the conventions of `pontoon-cli-base`. Nothing is retried silently.
 
 // This `eprintln!` keeps control characters away from a terminal.
 #[macro_use(eprintln)]
@@ -12,6 +8,7 @@ extern crate pontoon_term;
 
 mod admin;
 mod backup;
+mod bench;
 mod certs;
 mod client_certificate;
 mod cluster;
@@ -23,15 +20,11 @@ mod disk_key;
 mod doctor;
 mod edition;
 mod export;
-mod failure;
 mod gateway;
 mod health;
 mod import;
-mod lenient;
-mod man;
 mod node;
 mod outbound;
-mod redact;
 mod service;
 mod service_args;
 mod setting_file;
@@ -40,10 +33,11 @@ use std::process::ExitCode;
 
 use clap::{CommandFactory, Parser, Subcommand};
 
+use pontoon_cli_base::{failure, lenient, man};
 use pontoon_term::{ExitStatus, Output, print};
 
 pub use edition::{Absent, Edition, Reduced};
-pub use redact::error as redact_error;
+pub use pontoon_cli_base::redact::error as redact_error;
 
 /// A self-hosted, highly available cache that is compatible with Redis 7.2
 #[derive(Parser)]
@@ -89,7 +83,8 @@ enum Command<E: Edition> {
     Pod(E::Pod),
     Completion(completion::Args),
     Backup(backup::Args),
-    Bench(E::Bench),
+    /// Benchmark Pontoon against Redis and Valkey on this machine
+    Bench,
     Import(import::Args),
     Export(export::Args),
     Certs(certs::Args),
@@ -118,13 +113,17 @@ pub fn main<E: Edition>() -> ExitCode {
         return server.run();
     }
 
-    let format = failure::format(std::env::args_os());
-    let cli = match lenient::parse::<Cli<E>>() {
-        Ok(cli) => cli,
-        Err(error) => return failure::report_usage(format, &error),
-    };
+    // Only `pontoon-bench` knows the flags and the help of the benchmarks.
+    if let Some(args) = bench::arguments(std::env::args_os()) {
+        let Err(error) = bench::exec(&args);
+        return failure::report(failure::format(args), &error);
+    }
 
-    let result = match cli.command {
+    pontoon_cli_base::main(run::<E>)
+}
+
+fn run<E: Edition>(cli: Cli<E>) -> anyhow::Result<ExitStatus> {
+    match cli.command {
         Command::Server { .. } => Err(anyhow::anyhow!("`server` must be the first argument")),
         Command::Node(args) => node::run(args),
         Command::Cluster(args) => cluster::run(args, &E::console_integrations()),
@@ -137,7 +136,7 @@ pub fn main<E: Edition>() -> ExitCode {
         Command::Backup(args) => backup::run(args),
         Command::Service(args) => service::run(args),
         Command::Completion(args) => Ok(completion::run(&args, command::<E>())),
-        Command::Bench(args) => E::bench(args),
+        Command::Bench => Err(anyhow::anyhow!("`bench` must be the first argument")),
         Command::Import(args) => import::run(&args),
         Command::Export(args) => export::run(&args),
         Command::Certs(args) => certs::run(&args),
@@ -153,13 +152,26 @@ pub fn main<E: Edition>() -> ExitCode {
             );
             Ok(ExitStatus::Yes)
         }
-    };
-
-    match result {
-        Ok(ExitStatus::Yes) => ExitCode::SUCCESS,
-        Ok(ExitStatus::No) => ExitCode::from(3),
-        Err(error) => failure::report(format, &error),
     }
 }
 
 const VERSION: &str = env!("CARGO_PKG_VERSION");
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_visible_command_has_a_page_with_its_examples() {
+        let top = tempfile::tempdir().unwrap();
+        let dir = top.path().join("man1");
+        man::run(&man::Args { dir: dir.clone() }, command::<Reduced>()).unwrap();
+        for name in ["pontoon", "pontoon-backup", "pontoon-backup-verify"] {
+            let page = std::fs::read_to_string(dir.join(format!("{name}.1"))).unwrap();
+            assert!(page.contains(".SH EXAMPLES\n.nf\n  pontoon "), "{page}");
+        }
+        for hidden in ["pontoon-man.1", "pontoon-help.1"] {
+            assert!(!dir.join(hidden).exists(), "{hidden}");
+        }
+    }
+}

@@ -49,6 +49,13 @@ def test_the_package_has_units_completions_and_man_pages(packages, installed):
     assert "libc6" in run("dpkg-deb", "--field", packages[0], "Depends")
 
 
+def test_the_package_has_the_benchmarks_and_their_man_pages(installed):
+    assert "--pairs" in run(installed / "usr/bin/pontoon", "bench", "--help")
+    for name in "pontoon-bench", "pontoon-bench-cloud":
+        page = installed / f"usr/share/man/man1/{name}.1.gz"
+        assert b"pairs" in gzip.decompress(page.read_bytes())
+
+
 def test_the_binary_is_stripped_and_links_rocksdb_statically(installed):
     binary = installed / "usr/bin/pontoon"
     sections = run("readelf", "--sections", "--wide", binary)

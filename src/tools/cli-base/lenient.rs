@@ -22,7 +22,7 @@ pub(super) fn parse<T: Parser>() -> Result<T, clap::Error> {
 
 /// A clap value parser that trims a string, for flags such as addresses in which surrounding spaces
 /// never matter.
-pub(super) fn trimmed(text: &str) -> Result<String, std::convert::Infallible> {
+pub fn trimmed(text: &str) -> Result<String, std::convert::Infallible> {
     Ok(input::trim_path(text).to_string())
 }
 

@@ -1,4 +1,4 @@
-//! `pontoon man`: writes a manual page for every command, for packaging.
+//! The hidden subcommand `man`: writes a manual page for every command, for packaging.
 
 use std::path::{Path, PathBuf};
 
@@ -6,17 +6,18 @@ use anyhow::Context;
 use clap::Command;
 use clap_mangen::Man;
 
-use super::{ExitStatus, VERSION};
+use pontoon_term::ExitStatus;
 
 /// Write a manual page for every command
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Example:\n  pontoon man /usr/local/share/man/man1")]
-pub(super) struct Args {
+pub struct Args {
     /// Directory for the pages; it is created if necessary
-    dir: PathBuf,
+    pub dir: PathBuf,
 }
 
-pub(super) fn run(args: &Args, root: Command) -> anyhow::Result<ExitStatus> {
+/// Writes the pages of `root` and of its visible subcommands.
+pub fn run(args: &Args, root: Command) -> anyhow::Result<ExitStatus> {
     std::fs::create_dir_all(&args.dir)
         .with_context(|| format!("cannot create {}", args.dir.display()))?;
     let mut root = root.disable_help_subcommand(true);
@@ -27,7 +28,7 @@ pub(super) fn run(args: &Args, root: Command) -> anyhow::Result<ExitStatus> {
 
 fn write_pages(command: &Command, dir: &Path) -> anyhow::Result<()> {
     let man = Man::new(command.clone())
-        .source(format!("Pontoon {VERSION}"))
+        .source(concat!("Pontoon ", env!("CARGO_PKG_VERSION")))
         .manual("Pontoon Manual");
     let mut page = Vec::new();
     man.render(&mut page)?;
@@ -42,27 +43,4 @@ fn write_pages(command: &Command, dir: &Path) -> anyhow::Result<()> {
 
     let mut visible = command.get_subcommands().filter(|sub| !sub.is_hide_set());
     visible.try_for_each(|sub| write_pages(sub, dir))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn every_visible_command_has_a_page_with_its_examples() {
-        let top = tempfile::tempdir().unwrap();
-        let dir = top.path().join("man1");
-        run(
-            &Args { dir: dir.clone() },
-            crate::command::<crate::Reduced>(),
-        )
-        .unwrap();
-        for name in ["pontoon", "pontoon-backup", "pontoon-backup-verify"] {
-            let page = std::fs::read_to_string(dir.join(format!("{name}.1"))).unwrap();
-            assert!(page.contains(".SH EXAMPLES\n.nf\n  pontoon "), "{page}");
-        }
-        for hidden in ["pontoon-man.1", "pontoon-help.1"] {
-            assert!(!dir.join(hidden).exists(), "{hidden}");
-        }
-    }
 }

@@ -24,17 +24,17 @@ struct CodedError {
 /// Invalid usage that a command finds only after its arguments have been parsed.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
-pub(super) struct InvalidUsage(pub clap::Error);
+pub struct InvalidUsage(pub clap::Error);
 
 /// Creates an error with a machine-readable code, which `--output json` reports.
-pub(super) fn coded(code: &str, message: impl Into<String>) -> anyhow::Error {
+pub fn coded(code: &str, message: impl Into<String>) -> anyhow::Error {
     let code = code.into();
     let message = message.into();
     CodedError { code, message }.into()
 }
 
 /// Returns the code given to [`coded`], or `failed` for any other error.
-pub(super) fn code_of(error: &anyhow::Error) -> &str {
+pub fn code_of(error: &anyhow::Error) -> &str {
     error
         .downcast_ref::<CodedError>()
         .map_or("failed", |e| &e.code)
@@ -42,7 +42,7 @@ pub(super) fn code_of(error: &anyhow::Error) -> &str {
 
 /// Returns the format in which to report errors. Searches the raw arguments for `--output`, because
 /// clap may fail to parse them.
-pub(super) fn format(args: impl IntoIterator<Item = OsString>) -> Output {
+pub fn format(args: impl IntoIterator<Item = OsString>) -> Output {
     let args = args.into_iter().map(|a| a.to_string_lossy().into_owned());
     let args: Vec<String> = args.take_while(|arg| arg != "--").collect();
     // A console runs imports with --attached and shows the last line of standard error to users
@@ -63,7 +63,7 @@ pub(super) fn format(args: impl IntoIterator<Item = OsString>) -> Output {
 
 /// Prints a command's error on standard error, and returns the exit code. If a parent Pontoon
 /// process requested machine-readable reports, also sends it the error on standard output.
-pub(super) fn report(output: Output, error: &anyhow::Error) -> ExitCode {
+pub fn report(output: Output, error: &anyhow::Error) -> ExitCode {
     if let Some(InvalidUsage(usage)) = error.downcast_ref() {
         return report_usage(output, usage);
     }
@@ -106,7 +106,7 @@ fn print_json(code: &str, message: &str) {
 
 #[cfg(test)]
 mod tests {
-    use clap::Parser;
+    use clap::{Arg, Command};
 
     use super::*;
 
@@ -129,10 +129,9 @@ mod tests {
 
     #[test]
     fn a_usage_error_becomes_one_line() {
-        let line = ["pontoon", "service", "rename", "a", "--dir", "."];
-        let error = crate::Cli::<crate::Reduced>::try_parse_from(line)
-            .map(drop)
-            .unwrap_err();
+        let name = Arg::new("NAME").long("name").required(true);
+        let command = Command::new("rename").arg(name);
+        let error = command.try_get_matches_from(["rename"]).unwrap_err();
         assert_eq!(
             summary(&error.to_string()),
             "the following required arguments were not provided: --name <NAME>"

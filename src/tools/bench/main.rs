@@ -1,0 +1,9 @@
+//! The entry point of `pontoon-bench`, the program that `pontoon bench` starts.
+
+// `bench cores` runs an engine in this process, which must allocate as a node does.
+#[path = "../cli-base/allocator.rs"]
+mod allocator;
+
+fn main() -> std::process::ExitCode {
+    pontoon_bench::main()
+}
