@@ -35,18 +35,16 @@ pub struct Status {
     pub longest_freeze_ms: u64,
     /// What keeps the number of shards from being changed.
     pub obstacles: Vec<String>,
-    /// Whether the map lets a move evict keys. Release 0.4.0 always does, and reports `None`.
-    pub may_evict: Option<bool>,
+    /// Whether the map lets a move evict keys.
+    pub may_evict: bool,
     /// Why this shard has stopped moving slots: their target has no room for them.
     pub stall: Option<String>,
     /// The number of slots that the current change moves in all, or 0 if that is unknown.
     pub slots_planned: u16,
-    /// Release 0.4.0 reports `None`, and cannot measure its slots.
-    pub usage: Option<Usage>,
+    pub usage: Usage,
     /// `None` unless the service is the source of a standby region.
     pub standby: Option<Standby>,
-    /// The shard's cluster version, and one that it knows all shards to have. Release 0.5.0
-    /// reports 0 for both.
+    /// The shard's cluster version, and one that it knows all shards to have.
     pub cluster_version: u32,
     pub service_version: u32,
     /// The time of the shard's wall clocks in Unix milliseconds, if its cluster time agrees with
@@ -110,9 +108,7 @@ pub struct Survey {
     pub refused: BTreeMap<String, u64>,
     /// The connections and blocked requests that would fail as they are now, by reason.
     pub standing: BTreeMap<String, u64>,
-    /// For each number of shards, the requests that would be atomic across several of them. Release
-    /// 0.4.0 reports none, because it refuses them.
-    #[serde(default)]
+    /// For each number of shards, the requests that would be atomic across several of them.
     pub crossing: BTreeMap<u16, u64>,
 }
 

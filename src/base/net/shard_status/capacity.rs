@@ -68,24 +68,12 @@ impl Sum for Size {
 }
 
 impl Status {
-    /// The shard's usage, as far as its release reports it.
-    pub fn known_usage(&self) -> Usage {
-        self.usage.unwrap_or(Usage {
-            stored: Size {
-                keys: self.keys,
-                bytes: self.used_bytes,
-                resident_bytes: self.used_bytes,
-            },
-            ..Usage::default()
-        })
-    }
-
     /// Checks that this shard could hold keys of the `total` size within `percent` of its limits.
     ///
     /// # Errors
     /// Returns the limit that would be exceeded.
     pub fn check_room(&self, total: Size, percent: u64) -> Result<(), Shortage> {
-        let usage = self.known_usage();
+        let usage = self.usage;
         for (limit, max, bytes) in [
             ("maxdata", usage.maxdata, total.bytes),
             ("maxmemory", self.maxmemory, total.resident_bytes),

@@ -46,7 +46,7 @@ pub(crate) struct Distribution {
     /// The number of keys that each shard serves, if it has answered.
     pub keys: Vec<Option<u64>>,
     slots_total: u16,
-    /// The shards' own estimate. Those of release 0.4.0 have none.
+    /// The shards' own estimate, once they have planned the change.
     percent: Option<u8>,
 }
 

@@ -102,7 +102,10 @@ pub async fn admit(
         };
         statuses.push(match status {
             // A new shard that cannot start must not prevent the way back.
-            Err(_) if request.is_changing && number > 0 => Status::default(),
+            Err(_) if request.is_changing && number > 0 => {
+                *session = None;
+                Status::default()
+            }
             status => status.map_err(|error| failure(&format!("shard {number}"), &error))?,
         });
     }
@@ -174,12 +177,13 @@ async fn check_data(
     }
 
     let mut parts = Vec::new();
-    for ((number, session), status) in (0..).zip(sessions).zip(statuses) {
-        parts.push(match session.as_mut().filter(|_| status.usage.is_some()) {
+    for (number, session) in sessions.iter_mut().enumerate() {
+        parts.push(match session {
             Some(session) => reshard::measure(session, wanted)
                 .await
                 .map_err(|error| failure(&format!("cannot measure shard {number}"), &error))?,
-            None => unmeasured(number, status, wanted),
+            // A shard that does not answer counts as empty.
+            None => vec![Size::default(); wanted.into()],
         });
     }
 
@@ -187,18 +191,6 @@ async fn check_data(
     let starts_shrink = wanted < map.goal && slot::misplaced(&map.owners(), map.goal) == 0;
     let percent = if starts_shrink { FILL_PERCENT_MAX } else { 100 };
     check_parts(statuses, &parts, percent, request.wording)
-}
-
-/// Estimates the parts on release 0.4.0. All keys of a removed shard may go to any other.
-fn unmeasured(number: u16, status: &Status, wanted: u16) -> Vec<Size> {
-    let part = |owner: u16| {
-        if owner == number || number >= wanted {
-            status.known_usage().stored
-        } else {
-            Size::default()
-        }
-    };
-    (0..wanted).map(part).collect()
 }
 
 /// Checks each shard that would receive keys. `parts` has the measured parts of each shard.
@@ -218,12 +210,7 @@ fn check_parts(
         if total.keys > kept_keys
             && let Err(shortage) = target.check_room(total, percent)
         {
-            let is_old = |status: &Status| status.map.is_some() && status.usage.is_none();
-            let fix = if statuses.iter().any(is_old) {
-                "this is the worst case; upgrade all nodes, so that they measure their slots".into()
-            } else {
-                advise_on_room(wording, target)
-            };
+            let fix = advise_on_room(wording, target);
             return Err(Refusal::State(format!(
                 "the data would not fit: shard {number} {shortage}; {fix}"
             )));
@@ -264,7 +251,7 @@ mod tests {
     fn shrink(usage: Usage, parts: [[(u64, u64); 2]; 3]) -> Result<(), String> {
         let status = Status {
             maxmemory: 100 << 20,
-            usage: Some(usage),
+            usage,
             ..Status::default()
         };
         let size = |(data, resident): (u64, u64)| Size {

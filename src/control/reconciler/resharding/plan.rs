@@ -147,12 +147,11 @@ impl Observed<'_> {
     }
 
     fn set_goal(&self, holder: u16) -> Step {
-        let Some(status) = self.status(holder) else {
+        if self.status(holder).is_none() {
             return self.wait_for(holder);
-        };
+        }
         let is_implied = admission::grows_full_cache(self.statuses, self.change.goal);
-        let knows_flag = status.may_evict.is_some();
-        let may_evict = (self.change.may_evict || is_implied) && knows_flag;
+        let may_evict = self.change.may_evict || is_implied;
         Step::Shards(ShardStep::SetGoal { holder, may_evict })
     }
 
@@ -184,7 +183,7 @@ impl Observed<'_> {
     fn follow_source(&self, source: u16, status: &Status, slots_left: u16) -> Step {
         // The user may have made room since an earlier controller saw the stall.
         let should_retry = status.stall.is_some() && !self.completed.has_sent_goal;
-        if should_retry || self.change.may_evict && status.may_evict == Some(false) {
+        if should_retry || self.change.may_evict && !status.may_evict {
             return self.set_goal(source);
         }
         if let Some(stall) = &status.stall {

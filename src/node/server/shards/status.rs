@@ -31,8 +31,8 @@ pub(super) fn of(shards: &Shards, exec: &Exec<'_>) -> Status {
         used_bytes: tiering::charged_bytes(core),
         maxmemory: core.settings.maxmemory,
         evicts_all_keys: pontoon_engine::shard::evicts_all_keys(core),
-        usage: Some(room::usage(core)),
-        may_evict: Some(own.is_some_and(|own| own.map.may_evict)),
+        usage: room::usage(core),
+        may_evict: own.is_some_and(|own| own.map.may_evict),
         stall: own
             .and_then(|own| shards.moves.stall_of(&own.map))
             .map(|stall| stall.reason),

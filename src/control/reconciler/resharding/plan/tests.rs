@@ -81,7 +81,6 @@ fn a_standby_region_gets_a_shard_before_its_slots_and_loses_it_after_them() {
 #[test]
 fn a_stalled_change_is_retried_once_and_reported_until_eviction_is_accepted() {
     let mut statuses = shards(3, 2);
-    statuses[0].may_evict = Some(false);
     statuses[0].evicts_all_keys = true;
     statuses[0].stall = Some("shard 1 is full".into());
     let statuses: Vec<_> = statuses.into_iter().map(Some).collect();

@@ -166,7 +166,7 @@ pub(super) async fn plan(
     // A stopped move resumes by itself only with a margin, or it might be copied again and again.
     let percent = shards.moves.stall_of(map).map_or(100, |_| FILL_PERCENT_MAX);
 
-    let mut total = target.known_usage().stored;
+    let mut total = target.usage.stored;
     total += moving;
     if moving.keys > 0
         && let Err(shortage) = target.check_room(total, percent)
