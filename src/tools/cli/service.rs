@@ -3,8 +3,7 @@
 //! `client` sends the requests, `lookup` finds a service by name, `wait` implements `--wait` and
 //! `text` formats responses. Each other module is a group of subcommands.
 //!
-//! **Invariant**: subcommands also work with a console of the previous release. If that console
-//! lacks a required API route, the subcommand fails with an error that says so.
+//! **Invariant**: subcommands also work with a console of the previous release.
 
 mod alerts;
 mod api;

@@ -329,14 +329,6 @@ pub(super) async fn snapshot(
         )
         .await
         .with_context(|| format!("node {id}"))?;
-    // After a timeout, a node of an earlier release replies with its previous snapshot.
-    if reply.index < node.status.durable {
-        bail!(
-            "node {id}: the snapshot timed out, and the newest one is at index {}; check the \
-             node's free disk space and its log",
-            reply.index
-        );
-    }
 
     print(
         output,

@@ -203,9 +203,7 @@ pub(super) async fn transfer(
     let reply = await_change(cluster, leader.client.transfer(request)).await;
     let reply = reply.with_context(|| format!("switchover to node {to} failed"))?;
 
-    // Earlier releases leave `reply.leader` at 0. They return an error unless node `to` was
-    // elected, so their success implies that `to` is the leader.
-    let elected = if reply.leader == 0 { to } else { reply.leader };
+    let elected = reply.leader;
     ensure!(
         args.to.is_none_or(|id| id == elected),
         "node {elected} was elected instead of node {to}; try again"

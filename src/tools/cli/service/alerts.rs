@@ -12,7 +12,7 @@ use serde_json::{Value as Json, json};
 use pontoon_common::input;
 use pontoon_term::ExitStatus;
 
-use super::client::{Client, ConsoleArgs, needs_upgrade, url_encode};
+use super::client::{Client, ConsoleArgs, url_encode};
 use super::lookup::ServiceSelector;
 use super::text::{format_fields, items, rfc3339, str_field, titled_table};
 
@@ -96,7 +96,7 @@ impl DestinationSelector {
     /// Returns the console's client and the destination's API path.
     async fn find(&self) -> anyhow::Result<(Client, String)> {
         let console = self.place.open()?;
-        let all = console.get("destinations").await.map_err(needs_upgrade)?;
+        let all = console.get("destinations").await?;
         let wanted = input::trim(&self.destination).to_lowercase();
         let named = items(&all).find(|item| str_field(item, "name").to_lowercase() == wanted);
         let id = named.map_or(wanted.as_str(), |item| str_field(item, "id"));
@@ -138,8 +138,7 @@ pub(super) async fn run(action: Action) -> anyhow::Result<ExitStatus> {
         Action::Alerts(args) => alerts(args).await?,
         Action::AddDestination(args) => add_destination(args).await?,
         Action::Destinations(place) => {
-            let shown = place.show("destinations", format_destinations).await;
-            shown.map_err(needs_upgrade)?;
+            place.show("destinations", format_destinations).await?;
         }
         Action::TestDestination(selector) => {
             let (console, path) = selector.find().await?;
@@ -168,7 +167,7 @@ pub(super) async fn run(action: Action) -> anyhow::Result<ExitStatus> {
 
 async fn alerts(args: AlertArgs) -> anyhow::Result<()> {
     let service = args.one.find().await?;
-    let mut current = service.get("/alerts").await.map_err(needs_upgrade)?;
+    let mut current = service.get("/alerts").await?;
 
     let mut set = Vec::new();
     for (metric, threshold) in &args.set {
@@ -198,14 +197,12 @@ async fn add_destination(args: AddDestinationArgs) -> anyhow::Result<()> {
 
     let console = args.place.open()?;
     let mut request = json!({ "name": args.name, "url": url, "format": args.format });
-    // Consoles of earlier releases reject this field.
     if let Some(severity) = args.min_severity {
         request["min_severity"] = json!(severity);
     }
     let created = console
         .send(Method::POST, "destinations", Some(request))
-        .await;
-    let created = created.map_err(needs_upgrade)?;
+        .await?;
 
     let added = format!("destination {} added", str_field(&created, "name"));
     console.print(&created, created["secret"].as_str().unwrap_or(&added));

@@ -7,7 +7,7 @@ use serde_json::Value as Json;
 
 use pontoon_term::ExitStatus;
 
-use super::client::{Client, ConsoleArgs, needs_upgrade, url_encode};
+use super::client::{Client, ConsoleArgs, url_encode};
 use super::lookup::{choose, services_of};
 use super::text::{items, str_field, titled_table};
 
@@ -42,8 +42,7 @@ pub(super) async fn run(action: Action) -> anyhow::Result<ExitStatus> {
     match action {
         Action::TestWebhooks(place) => {
             let console = place.open()?;
-            let results = console.send(Method::POST, "webhooks/test", None).await;
-            let results = results.map_err(needs_upgrade)?;
+            let results = console.send(Method::POST, "webhooks/test", None).await?;
             console.print(&results, &format_deliveries(&results));
             if items(&results).any(|result| result["delivered"] != true) {
                 return Ok(ExitStatus::No);

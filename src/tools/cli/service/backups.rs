@@ -13,7 +13,7 @@ use pontoon_common::time::stamp;
 use pontoon_term::{ExitStatus, Output};
 
 use super::catalog;
-use super::client::{Client, ConsoleArgs, needs_upgrade, url_encode};
+use super::client::{Client, ConsoleArgs, url_encode};
 use super::lookup::{DELETED, Service, ServiceSelector, choose, not_found};
 use super::text::{
     format_backups, format_deleted, format_recovery_options, items, rfc3339, str_field,
@@ -172,8 +172,6 @@ impl Point {
             (None, Some(time)) => time,
             (None, None) => "the latest state".into(),
         };
-        // Send these fields only when needed: consoles of earlier releases reject them with any
-        // value.
         if self.full_backup {
             request["full_backup"] = json!(true);
             text = "the newest full backup".into();
@@ -276,8 +274,7 @@ pub(super) async fn run(action: Action) -> anyhow::Result<ExitStatus> {
             service.console.print(&overview, &text);
         }
         Action::Deleted(place) => {
-            let shown = place.show(DELETED, format_deleted).await;
-            shown.map_err(needs_upgrade)?;
+            place.show(DELETED, format_deleted).await?;
         }
         Action::Undelete {
             one,
@@ -286,7 +283,7 @@ pub(super) async fn run(action: Action) -> anyhow::Result<ExitStatus> {
             wait,
         } => {
             let console = one.place.open()?;
-            let all = console.get(DELETED).await.map_err(needs_upgrade)?;
+            let all = console.get(DELETED).await?;
             let all: Vec<&Json> = items(&all).collect();
             let found = choose(&all, &one.id)?;
             let found = found.ok_or_else(|| not_found(&all, &one.id, "deleted"))?;

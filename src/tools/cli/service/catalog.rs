@@ -7,7 +7,7 @@ use serde_json::{Value as Json, json};
 use pontoon_common::input;
 use pontoon_console_provisioning::catalog::mib_text;
 
-use super::client::{Client, ConsoleArgs, needs_upgrade};
+use super::client::{Client, ConsoleArgs};
 use super::text::{items, region_in, str_field, titled_table};
 use crate::failure::coded;
 
@@ -102,8 +102,7 @@ pub(super) async fn run(action: Action) -> anyhow::Result<()> {
             console.print(&plans, &format_plans(&plans));
         }
         Action::Regions(place) => {
-            let shown = place.show(REGIONS, format_regions).await;
-            shown.map_err(needs_upgrade)?;
+            place.show(REGIONS, format_regions).await?;
         }
     }
     Ok(())

@@ -20,7 +20,7 @@ use pontoon_term::Output;
 use pontoon_term::progress::waited;
 
 use crate::console::{address, https};
-use crate::failure::{code_of, coded};
+use crate::failure::coded;
 use reply::Reply;
 
 /// The console's URL if there is no --url and no address file in --dir. Consoles of earlier
@@ -33,8 +33,6 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(60);
 const HEARTBEAT_INTERVAL_S: u64 = 10;
 /// The error code for a console that does not respond.
 pub(super) const UNREACHABLE: &str = "unreachable";
-/// The error code for a route that the console does not have.
-pub(super) const NO_ROUTE: &str = "no-path";
 /// The advice after a lost response. The console completes a change even if its client disconnects.
 const CHECK_BEFORE_RETRY: &str =
     "the request may still have been applied, so check before you retry";
@@ -297,16 +295,6 @@ impl Client {
 pub(super) fn url_encode(text: &str) -> String {
     let form: String = url::form_urlencoded::byte_serialize(text.as_bytes()).collect();
     form.replace('+', "%20")
-}
-
-/// Replaces the console's unknown-route error with advice to upgrade the console. Returns other
-/// errors unchanged.
-pub(super) fn needs_upgrade(error: anyhow::Error) -> anyhow::Error {
-    if code_of(&error) != NO_ROUTE {
-        return error;
-    }
-    let message = "the console is of a release that does not support this command; upgrade it";
-    coded(NO_ROUTE, message)
 }
 
 /// Suggests a fix for a console that does not respond.

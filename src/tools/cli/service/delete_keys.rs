@@ -12,7 +12,7 @@ use serde_json::{Value as Json, json};
 use pontoon_common::input;
 use pontoon_term::progress::grouped;
 
-use super::client::{UNREACHABLE, needs_upgrade, url_encode};
+use super::client::{UNREACHABLE, url_encode};
 use super::lookup::{Service, ServiceSelector};
 use super::text::{items, str_field, titled_table};
 use crate::failure::{code_of, coded};
@@ -77,10 +77,10 @@ pub(super) async fn run(action: Action) -> anyhow::Result<()> {
         Action::KeyDeletions { one, cancel: id } => {
             let service = one.find().await?;
             if let Some(id) = id {
-                let deletion = cancel(&service, &id).await.map_err(needs_upgrade)?;
+                let deletion = cancel(&service, &id).await?;
                 service.console.print(&deletion, &summary(&deletion));
             } else {
-                let all = service.get(ROUTE).await.map_err(needs_upgrade)?;
+                let all = service.get(ROUTE).await?;
                 service.console.print(&all, &format_deletions(&all));
             }
             Ok(())
@@ -91,7 +91,7 @@ pub(super) async fn run(action: Action) -> anyhow::Result<()> {
 async fn delete_keys(args: &DeleteArgs) -> anyhow::Result<()> {
     let service = args.one.find().await?;
     let request = json!({ "db": args.db, "pattern": args.pattern });
-    let started = service.post(ROUTE, request).await.map_err(needs_upgrade)?;
+    let started = service.post(ROUTE, request).await?;
     let id = str_field(&started, "id").to_string();
 
     let last = tokio::select! {

@@ -6,7 +6,7 @@ use serde_json::Value as Json;
 
 use pontoon_term::{Output, write_line};
 
-use super::client::{Client, ConsoleArgs, needs_upgrade, url_encode};
+use super::client::{Client, ConsoleArgs, url_encode};
 use super::lookup::{DELETED, NO_SERVICE, choose, not_found, services_of};
 use super::text::{format_events, items, str_field};
 use crate::failure::code_of;
@@ -64,7 +64,7 @@ pub(super) async fn run(Action::Events(args): Action) -> anyhow::Result<()> {
 
     if let Some(format) = args.export {
         let path = format!("events/export?format={format}{filters}");
-        let mut response = console.download(&path).await.map_err(needs_upgrade)?;
+        let mut response = console.download(&path).await?;
         if std::io::stdout().is_terminal() {
             let output = match &format[..] {
                 "csv" => Output::Text,

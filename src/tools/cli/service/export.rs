@@ -17,7 +17,7 @@ use tokio::time::timeout;
 use pontoon_keyspace::rdb::crc64;
 use pontoon_term::progress::grouped;
 
-use super::client::{needs_upgrade, url_encode};
+use super::client::url_encode;
 use super::lookup::{Service, ServiceSelector};
 use super::text::str_field;
 
@@ -120,8 +120,7 @@ async fn prepare(service: &Service, shard: Option<u16>) -> anyhow::Result<(Strin
     let query = shard.map_or(String::new(), |number| format!("?shard={number}"));
     let mut export = service
         .send(Method::POST, &format!("{ROUTE}{query}"), None)
-        .await
-        .map_err(needs_upgrade)?;
+        .await?;
     let path = format!("{ROUTE}/{}", url_encode(str_field(&export, "id")));
 
     loop {

@@ -6,7 +6,6 @@ use serde_json::Value as Json;
 
 use pontoon_common::input;
 
-use super::client::needs_upgrade;
 use super::lookup::ServiceSelector;
 use super::text::{items, str_field, titled_table};
 
@@ -40,7 +39,7 @@ pub(super) async fn run(action: Action) -> anyhow::Result<()> {
 
     let time_limit_ms = seconds.saturating_mul(1000);
     let path = format!("/data/hot-keys?db={db}&time_limit_ms={time_limit_ms}");
-    let report = service.get(&path).await.map_err(needs_upgrade)?;
+    let report = service.get(&path).await?;
     service.console.print(&report, &format_report(&report));
     Ok(())
 }

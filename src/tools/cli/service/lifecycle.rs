@@ -12,12 +12,11 @@ use pontoon_control::workload::Workload;
 use pontoon_term::{ExitStatus, Output};
 
 use super::catalog::{self, Location, REGIONS};
-use super::client::{ConsoleArgs, NO_ROUTE};
+use super::client::ConsoleArgs;
 use super::lookup::{Service, ServiceSelector};
 use super::settings::parse_setting;
 use super::text::{format_service, format_services, format_window, str_field};
 use super::wait::{Goal, Wait};
-use crate::failure::code_of;
 
 #[derive(Debug, clap::Subcommand)]
 pub(super) enum Action {
@@ -281,10 +280,6 @@ async fn show(service: &Service) -> anyhow::Result<ExitStatus> {
         Ok(window) => {
             let text = format_window(&window);
             (window, text)
-        }
-        Err(error) if code_of(&error) == NO_ROUTE => {
-            let text = format!("see `pontoon service backups {}`", service.id);
-            (Json::Null, text)
         }
         Err(error) => (Json::Null, format!("unknown: {error:#}")),
     };

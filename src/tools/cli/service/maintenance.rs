@@ -102,8 +102,7 @@ pub(super) async fn run(action: Action) -> anyhow::Result<()> {
             let service = one.find().await?;
             let console = &service.console;
             let plan = catalog::plan_id(console, &to).await?;
-            // Ignore a failed preview: older consoles lack the route, and the change request below
-            // reports an invalid plan.
+            // Ignore a failed preview: the change request below reports an invalid plan.
             let preview = format!("/plan-change?plan={}", url_encode(&plan));
             let preview = service.get(&preview).await.unwrap_or_default();
 

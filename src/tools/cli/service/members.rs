@@ -9,7 +9,7 @@ use serde_json::{Value as Json, json};
 
 use pontoon_control::model::Role;
 
-use super::client::{ConsoleArgs, needs_upgrade, url_encode};
+use super::client::{ConsoleArgs, url_encode};
 use super::text::{items, rfc3339, str_field, titled_table};
 use crate::lenient::trimmed;
 
@@ -95,7 +95,7 @@ Example:
 }
 
 pub(super) async fn run(action: Action) -> anyhow::Result<()> {
-    let result = match action {
+    match action {
         Action::Members(place) => place.show("members", format_members).await,
         Action::AddMember(new) => add(&new, "members", "password").await,
         Action::SetRole {
@@ -126,8 +126,7 @@ pub(super) async fn run(action: Action) -> anyhow::Result<()> {
         Action::LiftRestriction(account) => {
             delete(&account, "member-restrictions", "lifted the restriction on").await
         }
-    };
-    result.map_err(needs_upgrade)
+    }
 }
 
 impl Account {

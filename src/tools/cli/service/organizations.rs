@@ -6,7 +6,7 @@ use serde_json::{Value as Json, json};
 
 use pontoon_common::input;
 
-use super::client::{Client, ConsoleArgs, needs_upgrade, url_encode};
+use super::client::{Client, ConsoleArgs, url_encode};
 use super::members::format_secret;
 use super::text::{format_fields, items, str_field};
 use crate::lenient::trimmed;
@@ -93,10 +93,6 @@ impl Selector {
 }
 
 pub(super) async fn run(action: Action) -> anyhow::Result<()> {
-    perform(action).await.map_err(needs_upgrade)
-}
-
-async fn perform(action: Action) -> anyhow::Result<()> {
     match action {
         Action::Organizations(place) => {
             let format = |all: &Json| format_fields(all, &["id", "name"]);
@@ -144,7 +140,6 @@ async fn add(
     token_name: Option<&str>,
 ) -> anyhow::Result<()> {
     let mut request = json!({ "name": name, "admin": admin });
-    // Consoles of earlier releases reject this field.
     if let Some(token_name) = token_name {
         request["token_name"] = json!(token_name);
     }

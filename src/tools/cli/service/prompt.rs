@@ -8,7 +8,6 @@ use serde_json::{Value as Json, json};
 
 use pontoon_term::ExitStatus;
 
-use super::client::needs_upgrade;
 use super::lookup::ServiceSelector;
 use super::text::str_field;
 
@@ -44,8 +43,7 @@ pub(super) async fn run(action: Action) -> anyhow::Result<ExitStatus> {
 
     let service = one.find().await?;
     let request = json!({ "command": command, "db": db });
-    let reply = service.post("/data/command", request).await;
-    let reply = reply.map_err(needs_upgrade)?;
+    let reply = service.post("/data/command", request).await?;
     service.console.print(&reply, str_field(&reply, "text"));
 
     if reply["is_error"] == true || reply["truncated"] == true {

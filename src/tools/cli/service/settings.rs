@@ -95,7 +95,6 @@ pub(super) async fn run(Action::Settings(args): Action) -> anyhow::Result<()> {
         service.get("/settings").await?
     } else {
         let mut request = json!({ "settings": settings, "confirm": args.confirm });
-        // Consoles of earlier releases reject `expected`.
         if !args.expect.is_empty() {
             request["expected"] = json!(BTreeMap::from_iter(args.expect));
         }
@@ -113,13 +112,13 @@ pub(super) async fn run(Action::Settings(args): Action) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Formats settings by group. Consoles of earlier releases send no groups, labels or choices.
+/// Formats settings by group.
 fn format_groups(all: &Json) -> String {
     let mut groups: BTreeMap<&str, Vec<String>> = BTreeMap::new();
     for setting in items(all) {
         let name = str_field(setting, "name");
-        let label = setting["label"].as_str().unwrap_or(name);
-        let group = setting["group"].as_str().unwrap_or("Settings");
+        let label = str_field(setting, "label");
+        let group = str_field(setting, "group");
         let lines = groups.entry(group).or_insert_with(|| vec![group.into()]);
         lines.push(format!("  {label}: {name}={}", str_field(setting, "value")));
         lines.push(format!("      {}", str_field(setting, "about")));

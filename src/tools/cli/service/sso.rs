@@ -2,7 +2,7 @@
 
 use serde_json::Value as Json;
 
-use super::client::{ConsoleArgs, needs_upgrade};
+use super::client::ConsoleArgs;
 use super::text::{format_fields, str_field};
 
 #[derive(Debug, clap::Subcommand)]
@@ -14,7 +14,7 @@ pub(super) enum Action {
 
 pub(super) async fn run(Action::Sso(place): Action) -> anyhow::Result<()> {
     let format = |status: &Json| format_provider(&status["provider"]);
-    place.show("sso", format).await.map_err(needs_upgrade)
+    place.show("sso", format).await
 }
 
 fn format_provider(provider: &Json) -> String {

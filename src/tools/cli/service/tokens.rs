@@ -86,12 +86,10 @@ pub(super) async fn run(action: Action) -> anyhow::Result<()> {
 }
 
 fn token_row(token: &Json) -> Vec<String> {
-    let creator = match token.get("owner").map(Json::as_str) {
-        Some(Some(owner)) if token["owner_removed"] == true => format!("{owner} (removed)"),
-        Some(Some(owner)) => owner.into(),
-        Some(None) => "(console)".into(),
-        // Consoles of earlier releases do not track the responsible member.
-        None => str_field(token, "by").into(),
+    let creator = match token["owner"].as_str() {
+        Some(owner) if token["owner_removed"] == true => format!("{owner} (removed)"),
+        Some(owner) => owner.into(),
+        None => "(console)".into(),
     };
     vec![
         str_field(token, "id").into(),

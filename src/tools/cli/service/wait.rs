@@ -14,7 +14,7 @@ use serde::Deserialize;
 use serde_json::{Value as Json, json};
 
 use pontoon_common::input;
-use pontoon_control::events::{Details, PROBLEM, Reason};
+use pontoon_control::events::{PROBLEM, Reason};
 use pontoon_reconciler::resharding::STALLED;
 use pontoon_term::progress::NOTICE_DELAY;
 
@@ -231,41 +231,25 @@ fn is_restoring(overview: &Json) -> bool {
     !str_field(&overview["service"], "restore").is_empty()
 }
 
-/// Returns an event's structured fields. Consoles of earlier releases do not send them, so they are
-/// then inferred from the event's kind and text.
-fn details_of(event: &Json) -> Details {
-    Details::deserialize(event).unwrap_or_else(|_| {
-        Details::of_earlier_release(
-            str_field(event, "kind"),
-            str_field(event, "by"),
-            str_field(event, "text"),
-        )
-    })
+fn reason_of(event: &Json) -> Option<Reason> {
+    Reason::deserialize(&event["reason"]).ok()
 }
 
 /// Whether an event reports a problem that could block a change. A loss of asynchronous writes does
 /// not count, because it is already over when it is reported.
 fn is_problem(event: &Json) -> bool {
-    let details = details_of(event);
-    details.event == PROBLEM && details.reason != Some(Reason::AsyncLoss)
+    event["event"] == PROBLEM && reason_of(event) != Some(Reason::AsyncLoss)
 }
 
 /// Returns the error if the restore requested after the event with id `mark` failed. Health alone
 /// does not show this, because the service then runs with its previous data.
 fn restore_failure(events: &Json, mark: i64) -> Option<&str> {
-    let is_restore = |event: &Json| str_field(event, "kind") == "restore";
-    let is_request = |event: &Json| is_restore(event) && !str_field(event, "by").is_empty();
-    let since_request: Vec<&Json> = items(events)
+    let is_request =
+        |event: &Json| event["kind"] == "restore" && !str_field(event, "by").is_empty();
+    let failure = items(events)
         .take_while(|event| event["id"].as_i64() > Some(mark) && !is_request(event))
-        .collect();
-    let was_performed = since_request.iter().any(|event| is_restore(event));
-
-    let failure = since_request.into_iter().rfind(|event| {
-        // Consoles of earlier releases send no `reason`. For them, assume that a problem event
-        // means a failed restore if no restore event has followed the request.
-        let is_implied = event.get("reason").is_none() && !was_performed && is_problem(event);
-        is_implied || details_of(event).reason == Some(Reason::RestoreFailed)
-    });
+        .filter(|event| reason_of(event) == Some(Reason::RestoreFailed))
+        .last();
     failure.map(|event| str_field(event, "text"))
 }
 
@@ -335,7 +319,7 @@ impl Watch {
         let responsive = items(&self.overview["nodes"]).filter(|node| node["answers"] == true);
         let responsive: Vec<u64> = responsive.filter_map(|node| node["id"].as_u64()).collect();
         let may_block = |event: &Json| {
-            let node = details_of(event).node;
+            let node = event["node"].as_u64();
             is_problem(event) && node.is_none_or(|id| !responsive.contains(&id))
         };
 
@@ -431,12 +415,18 @@ mod tests {
     }
 
     /// Events with the ids 1, 2 and so on, newest first as the console returns them.
-    fn history(events: &[(&str, &str, &str)]) -> Json {
+    fn history(events: &[Json]) -> Json {
         let mut all = Vec::new();
-        for (id, (kind, text, by)) in (1..).zip(events) {
-            all.insert(0, json!({ "id": id, "kind": kind, "text": text, "by": by }));
+        for (id, event) in (1..).zip(events) {
+            all.insert(0, event.clone());
+            all[0]["id"] = json!(id);
         }
         Json::Array(all)
+    }
+
+    /// A problem event, with a `field` such as its node or its reason.
+    fn problem(text: &str, field: &str, value: Json) -> Json {
+        json!({ "kind": "problem", "event": "problem", "by": "", "text": text, field: value })
     }
 
     fn watching(mark: i64, overview: Json) -> (Watch, Instant) {
@@ -449,7 +439,7 @@ mod tests {
     #[test]
     fn a_lasting_problem_ends_the_wait_with_its_text() {
         let (mut watch, start) = watching(0, overview_with("starting", "", voter(false)));
-        let events = history(&[("problem", "port 7100 is in use", "")]);
+        let events = history(&[problem("port 7100 is in use", "node", Json::Null)]);
         assert!(watch.note_events(&events, start).is_some());
         assert_eq!(watch.note_events(&events, start), None);
         assert!(!watch.is_stuck(start + PROBLEM_TIMEOUT / 2));
@@ -471,9 +461,9 @@ mod tests {
     #[test]
     fn alerts_and_earlier_problems_count_only_if_they_block_the_service() {
         let events = history(&[
-            ("problem", "no disk is left", ""),
-            ("problem", "node 1: memory is full", ""),
-            ("problem", "node 2: resolved: unreachable", ""),
+            problem("no disk is left", "node", Json::Null),
+            problem("node 1: memory is full", "node", json!(1)),
+            problem("node 2: resolved: unreachable", "event", json!("resolved")),
         ]);
         let (mut watch, start) = watching(1, overview_with("changing", "", voter(true)));
         assert_eq!(watch.note_events(&events, start), None);
@@ -510,19 +500,18 @@ mod tests {
 
     #[test]
     fn a_service_that_runs_with_its_previous_data_was_not_restored() {
-        let before = ("problem", "cannot archive the latest log", "");
-        let request = ("restore", "restore requested", "ada");
-        let performed = ("restore", "restoring the latest backup", "");
-        let of = |after: &[(&str, &str, &str)]| {
-            let events = history(&[&[before, request], after].concat());
-            restore_failure(&events, 0).map(String::from)
-        };
-        assert_eq!(of(&[performed, ("problem", "slow disk", "")]), None);
-        let corrupt = "backup file 3 is corrupt";
-        assert_eq!(of(&[("problem", corrupt, "")]).as_deref(), Some(corrupt));
-        let returned = "the restore failed, so the cache returns to its previous data";
-        let failed = of(&[performed, ("problem", returned, "")]);
-        assert_eq!(failed.as_deref(), Some(returned));
+        let failure = |text| problem(text, "reason", json!("restore-failed"));
+        let request = json!({ "kind": "restore", "text": "restore requested", "by": "ada" });
+        let performed = json!({ "kind": "restore", "text": "restoring", "by": "" });
+        let mut events = vec![failure("an earlier failure"), request, performed];
+        events.push(problem("slow disk", "reason", Json::Null));
+        assert_eq!(restore_failure(&history(&events), 0), None);
+
+        events.extend([failure("file 3 is corrupt"), failure("it is still corrupt")]);
+        assert_eq!(
+            restore_failure(&history(&events), 0),
+            Some("file 3 is corrupt")
+        );
     }
 
     #[test]

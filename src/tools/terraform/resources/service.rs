@@ -7,7 +7,7 @@ use std::fs;
 use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
-use reqwest::{Method, StatusCode};
+use reqwest::Method;
 use serde_json::{Value as Json, json};
 
 use pontoon_common::input;
@@ -18,7 +18,7 @@ use super::protection::{self, Plan, Stage};
 use super::run::Run;
 use super::transition::{Transition, schedule};
 use super::{Resource, Warning, is_same_word, power, settings, status};
-use crate::api::{Api, if_exists, refusal_of};
+use crate::api::{Api, if_exists};
 use crate::schema::{Attribute, Type};
 use crate::value::{is_known, items, text};
 
@@ -365,12 +365,7 @@ impl Resource for Service {
 /// Asks the console whether it would accept a change of a service.
 async fn check_request(api: &Api, id: &str, change: &Json) -> anyhow::Result<()> {
     let request = api.request(Method::POST, &["services", id, "change-checks"], None);
-    let checked = api.send(request.json(change)).await;
-    match refusal_of(&checked) {
-        // The console of release 0.4.0 lacks the route.
-        Some(StatusCode::NOT_FOUND) => Ok(()),
-        _ => checked.map(drop),
-    }
+    api.send(request.json(change)).await.map(drop)
 }
 
 /// The request that creates a service.
@@ -454,10 +449,6 @@ async fn finish_creation(api: &Api, service: &Json, state: &Json) -> anyhow::Res
 
     let mut change = schedule(&wanted)?;
     change["power"] = json!("on");
-    // The console of release 0.4.0 ignores the release of a new service.
-    if !state["release"].is_null() {
-        change["upgrade"] = json!({ "release": state["release"], "now": true });
-    }
     api.patch(&["services", id], &change).await?;
     status::running(api, id).await?;
     if pair::has_joined(state) {

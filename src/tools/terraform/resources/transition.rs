@@ -147,8 +147,7 @@ impl Transition<'_> {
         // This precedes new nodes and shards, which would otherwise be replaced at once.
         self.set_encryption(true).await?;
 
-        // The console of release 0.4.0 ignores `next_plan`, so its host may have no room for more
-        // shards of the old plan. The plan then has to go first.
+        // If the host has no room for more shards of the old plan, the plan has to go first.
         let mut is_resharded = false;
         if loses_memory && self.changes("shards") {
             let checked = self.api.send(self.reshard_request(true)).await;

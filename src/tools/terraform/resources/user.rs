@@ -215,8 +215,8 @@ async fn read_from_primary(api: &Api, service: &str, state: &Json) -> anyhow::Re
         let request = api.request(Method::POST, &path, None).json(&body);
         let verdict = status::send(api, service, request).await;
         match refusal_of(&verdict) {
-            // A viewer may not check passwords, and the console of release 0.4.0 cannot.
-            Some(StatusCode::FORBIDDEN | StatusCode::NOT_FOUND) => {}
+            // A viewer may not check passwords.
+            Some(StatusCode::FORBIDDEN) => {}
             _ => actual["password_valid"] = verdict?["valid"].clone(),
         }
     }
