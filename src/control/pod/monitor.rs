@@ -86,13 +86,14 @@ async fn follow_role(shared: &Shared, group: &Group, restored: Option<Restored>)
             next_check().await;
             continue;
         };
-        let claim = |port| {
+        let claim = || {
+            let port = uri_port::choose(shared);
             let own = Backend::of(&shared.pod);
             shared
                 .slices
                 .claim_primary(term, own, port, restored.clone());
         };
-        claim(uri_port::initial(shared));
+        claim();
         shared.health.note_caught_up();
 
         let deposed = async {
@@ -102,9 +103,9 @@ async fn follow_role(shared: &Shared, group: &Group, restored: Option<Restored>)
         };
         let publish_port = async {
             loop {
-                // Wait first, because a new claim would cancel the write of the address.
+                // The node may start to listen for guests after it has become the primary.
                 sleep(CHECK_INTERVAL).await;
-                claim(uri_port::current(shared, group).await);
+                claim();
             }
         };
         tokio::select! {

@@ -29,8 +29,8 @@ const CONNECTIONS_MAX: usize = 64;
 const RESPONSE_LEN_MAX: u64 = 4096;
 /// How long another pod may take to answer a probe.
 pub(crate) const TIMEOUT: Duration = Duration::from_millis(500);
-/// A pod that serves this path is of a release that sets its EndpointSlice's port when it becomes
-/// the primary; see `uri_port`.
+/// A primary of release 0.6.0 routes the service URI to the guests' port only while all other pods
+/// serve this path.
 const CHOOSES_PORT: &str = "/chooses-port";
 
 /// The body of a successful readiness probe.
@@ -136,12 +136,6 @@ pub(crate) async fn probe(addr: SocketAddr) -> std::io::Result<Option<Ready>> {
     Ok(body.and_then(|body| serde_json::from_str(&body).ok()))
 }
 
-/// Whether another pod would choose its slice's port as the primary. The caller must apply a
-/// timeout.
-pub(crate) async fn chooses_port(addr: SocketAddr) -> std::io::Result<bool> {
-    Ok(fetch(addr, CHOOSES_PORT).await?.is_some())
-}
-
 /// Returns the body of the response, if its status is 200.
 async fn fetch(addr: SocketAddr, path: &str) -> std::io::Result<Option<String>> {
     let mut tcp = TcpStream::connect(addr).await?;
@@ -188,7 +182,7 @@ mod tests {
         let addr = listener.local_addr().unwrap();
         tokio::spawn(serve(listener, health.clone()));
         assert_eq!(probe(addr).await.unwrap(), None);
-        assert!(chooses_port(addr).await.unwrap());
+        assert!(fetch(addr, CHOOSES_PORT).await.unwrap().is_some());
 
         health.note_caught_up();
         assert_eq!(probe(addr).await.unwrap().unwrap().machine, "m1");
