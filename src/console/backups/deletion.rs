@@ -70,12 +70,6 @@ impl Deletions {
         Some(block.cause)
     }
 
-    /// Like [`Deletions::blocker`], but also gives the cause of an expected refusal.
-    pub fn obstacle(&self, id: &str) -> Option<String> {
-        let refusal = || self.services.remotes.of(id)?.obstacle().map(String::from);
-        self.blocker(id).or_else(refusal)
-    }
-
     fn block(&self, id: &str) -> anyhow::Result<Option<Block>> {
         self.store.json(&format!("{BLOCK}/{id}"))
     }
