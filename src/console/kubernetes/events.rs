@@ -70,7 +70,7 @@ pub(crate) fn parse(object: &Value) -> Option<(String, CacheEvent)> {
         reason::OUTAGE_ENDED => Details::of(RESOLVED),
         reason::SWITCHOVER => Details::of(SWITCHOVER),
         reason::RESTORE_FAILED => Details::of_failed_restore(),
-        // Operators of earlier releases also report a failed restore as `PROBLEM`, so the message
+        // An operator of release 0.6.0 also reports a failed restore as `PROBLEM`, so the message
         // has to be inspected.
         reason::PROBLEM => Details {
             reason: Details::of_earlier_release(PROBLEM, "", message).reason,

@@ -278,11 +278,9 @@ impl Pass<'_> {
     }
 
     pub(crate) async fn warn_of_failure(&self, text: String) {
-        // Emit the event under both reasons: alerts written for earlier releases match only
-        // `Problem`.
-        for reason in [reason::RESTORE_FAILED, reason::PROBLEM] {
-            self.ctx.warn(self.cache, reason, text.clone()).await;
-        }
+        self.ctx
+            .warn(self.cache, reason::RESTORE_FAILED, text)
+            .await;
     }
 
     pub(crate) async fn restore_of(&mut self, point: &Point) -> Result<Restore, RestoreError> {
