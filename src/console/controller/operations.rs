@@ -467,10 +467,7 @@ impl Operations {
 
         status_cache.note_manual_switchover(service_of(id));
 
-        // Earlier releases do not report the new leader, but fail if another node is elected.
-        let leader = Some(reply.into_inner().leader)
-            .filter(|id| *id != 0)
-            .unwrap_or(successor);
+        let leader = reply.into_inner().leader;
         let text = format!("switchover from node {primary} to node {leader}");
         self.note(Some(id), "hand-over", &text);
 

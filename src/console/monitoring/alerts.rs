@@ -35,7 +35,7 @@ const CLOCK_MAX_MS: i64 = 1000;
 /// The tolerated fsync latency of the log, in microseconds.
 const SYNC_MAX_US: u64 = 1_000_000;
 /// The remaining certificate lifetime that raises an alert, in seconds. Renewal normally happens
-/// much earlier. Nodes of earlier releases report their expiry time even when it is far away.
+/// much earlier.
 const CERTIFICATE_ALERT_S: u64 = 14 * 24 * 3600;
 /// The age at which the log archive is overdue. The log is normally archived every five minutes.
 const ARCHIVE_LATE_MS: i64 = 15 * 60 * 1000;

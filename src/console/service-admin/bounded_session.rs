@@ -96,10 +96,9 @@ impl BoundedSession {
     }
 }
 
-/// Whether SELECT was refused because a service with shards or `redirect` has a node of release
-/// 0.5.0.
+/// Whether SELECT was refused because some shard's cluster version has not risen to 6 yet.
 pub(crate) fn has_only_database_0(reply: &str) -> bool {
-    reply.ends_with("in cluster mode") || reply.contains("only database 0")
+    reply.contains("only database 0")
 }
 
 /// Converts an error reply such as BUSY or LOADING.

@@ -366,8 +366,6 @@ impl Users {
         let mut rules = vec!["reset".into(), "on".into()];
         rules.extend(password.map(|password| format!(">{password}")));
         rules.extend(access.rules(None)?);
-        // Omit the rule for the default mode, because nodes of earlier releases reject
-        // `durability=`.
         if durability != UserDurability::Default {
             rules.push(durability.rule());
         }

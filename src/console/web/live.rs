@@ -61,9 +61,6 @@ async fn follow_service(
     Path(id): Path<String>,
     Query(query): Query<Fields>,
 ) -> Response {
-    // Only pages loaded from an earlier release send the query parameter `shape`. They have
-    // different HTML elements, so treat them as signed out, which makes them reload.
-    let caller = caller.filter(|_| !query.contains_key("shape"));
     let content = field(&query, "parts").to_string();
     let tab = Tab::labeled(field(&query, "tab"));
     follow(caller, Page::Service { id, tab, content })

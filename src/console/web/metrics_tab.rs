@@ -49,8 +49,7 @@ const CHARTS: [Chart; 12] = [
         id: "commit",
         title: "Commit latency",
         lines: &[(Metric::CommitP50, "p50"), (Metric::CommitP99, "p99")],
-        hint: "Time until writes are on the disks of a majority. Nodes of earlier releases do \
-               not report it.",
+        hint: "Time until writes are on the disks of a majority.",
     },
     Chart {
         id: "execution",

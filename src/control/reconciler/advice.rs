@@ -51,11 +51,11 @@ impl Wording {
 /// Whether a problem of a pair of regions lasts until a user acts. The nodes name a remedy exactly
 /// when they cannot continue on their own.
 pub fn needs_user(problem: &str) -> bool {
-    // The nodes of release 0.5.0 name a command or a full resource instead.
-    let is_earlier_advice = problem.contains("`pontoon ") || problem.contains(" full;");
+    // The remedy for a full disk or memory is the same on every platform, so it has no wording.
+    let is_full = problem.contains(" full;");
 
     let remedies = Wording::default().remedies();
-    is_earlier_advice || remedies.iter().any(|(phrase, _)| mentions(problem, phrase))
+    is_full || remedies.iter().any(|(phrase, _)| mentions(problem, phrase))
 }
 
 /// Whether `message` contains `phrase` as whole words, and not as a part of a host name or a path.
@@ -96,7 +96,7 @@ mod tests {
     #[test]
     fn only_a_problem_with_a_remedy_needs_a_user() {
         assert!(needs_user("the log is gone; resync the standby"));
-        assert!(needs_user("run `pontoon dev promote --force` there"));
+        assert!(needs_user("the standby's memory is full; add memory"));
         assert!(!needs_user("this service was promoted by force"));
     }
 

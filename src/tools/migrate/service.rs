@@ -120,9 +120,9 @@ fn with_certificate_advice(error: anyhow::Error) -> anyhow::Error {
     error.context("the service requires a client certificate; pass --cert FILE with --service")
 }
 
-/// Whether SELECT was refused with this `error` because the service has a node of release 0.5.0.
+/// Whether SELECT was refused with this `error` because some shard's cluster version is below 6.
 pub(crate) fn has_only_database_0(error: &str) -> bool {
-    error.contains("cluster mode") || error.contains("only database 0")
+    error.contains("only database 0")
 }
 
 /// The reason why a service lacks database `db`, from the `error` with which it refused SELECT.

@@ -123,7 +123,6 @@ class Sharded(Cluster):
         def is_linked(shard):
             with shard.client() as client:
                 info = client.info("cluster")
-            # Release 0.4.0 has neither field.
             return info.get("cluster_slots_version") != 0 and "cluster_missing_shards" not in info
 
         for shard in self.shards:

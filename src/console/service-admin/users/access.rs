@@ -131,7 +131,6 @@ impl UserUpdate {
             }
         }
 
-        // Omit an unchanged mode, because nodes of earlier releases reject `durability=`.
         let durability = self
             .durability
             .filter(|mode| *mode != UserDurability::of(user));
