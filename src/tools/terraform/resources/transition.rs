@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 
 use anyhow::{Context, ensure};
-use reqwest::{Method, RequestBuilder, StatusCode};
+use reqwest::{Method, RequestBuilder};
 use serde_json::{Value as Json, json};
 
 use pontoon_common::input;
@@ -147,19 +147,13 @@ impl Transition<'_> {
         // This precedes new nodes and shards, which would otherwise be replaced at once.
         self.set_encryption(true).await?;
 
-        // If the host has no room for more shards of the old plan, the plan has to go first.
-        let mut is_resharded = false;
-        if loses_memory && self.changes("shards") {
-            let checked = self.api.send(self.reshard_request(true)).await;
-            if refusal_of(&checked) != Some(StatusCode::UNPROCESSABLE_ENTITY) {
-                self.reshard().await?;
-                is_resharded = true;
-            }
+        if self.changes("shards") && loses_memory {
+            self.reshard().await?;
         }
         if self.changes("plan") {
             self.change_plan(loses_memory).await?;
         }
-        if self.changes("shards") && !is_resharded {
+        if self.changes("shards") && !loses_memory {
             self.reshard().await?;
         }
 
