@@ -120,7 +120,7 @@ impl Deletions {
 
     /// Runs `work`, but once the loss is accepted only for [`FINAL_ARCHIVE_TIMEOUT`], so that a
     /// store that does not respond cannot delay the deletion.
-    pub async fn bounded(
+    async fn bounded(
         &self,
         id: &str,
         work: impl Future<Output = Result<(), Error>>,
