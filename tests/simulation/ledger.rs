@@ -10,7 +10,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use pontoon_engine::{EngineState, Role};
-use pontoon_keyspace::Keys;
 
 use crate::invariants::marks;
 use crate::model::Operation;

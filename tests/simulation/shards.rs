@@ -27,7 +27,6 @@ use rand::{Rng, SeedableRng};
 use tokio::runtime::Runtime;
 use tokio::task::{JoinHandle, LocalSet};
 
-use pontoon_keyspace::Keys;
 use pontoon_keyspace::shard::{self, Hidden, Ownership, Phase, SlotMap};
 use pontoon_resp::slot;
 

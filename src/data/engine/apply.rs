@@ -17,7 +17,7 @@ use pontoon_keyspace::mutation::entry::{Entry, Error as EntryError, Header, deco
 use pontoon_keyspace::mutation::{Mutation, version};
 use pontoon_keyspace::system::Table;
 use pontoon_keyspace::undo::retained;
-use pontoon_keyspace::{Diverged, Effects, Garbage, Keys, Mutate, evict, lazyfree, tiering};
+use pontoon_keyspace::{Diverged, Effects, Garbage, evict, lazyfree, tiering};
 
 use super::command::ctx::payload_len;
 use super::lock_times::{self, Cause};

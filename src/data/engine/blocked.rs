@@ -14,9 +14,9 @@ use smallvec::SmallVec;
 
 use pontoon_common::limits::BATCH_LEN_MAX;
 use pontoon_common::memory::pressure;
+use pontoon_keyspace::EntryRef;
 use pontoon_keyspace::locks::Locks;
 use pontoon_keyspace::shard::{self, Ownership};
-use pontoon_keyspace::{EntryRef, Keys};
 use pontoon_resp::ReplyBuffer;
 
 use super::state::EngineState;

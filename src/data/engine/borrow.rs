@@ -13,7 +13,7 @@ use pontoon_keyspace::clock_offset::ClockOffset;
 use pontoon_keyspace::mutation::Mutation;
 use pontoon_keyspace::mutation::codec::{Reader, Writer, get_bytes, get_u64, put_bytes, put_u64};
 use pontoon_keyspace::shard::{Ownership, is_protected};
-use pontoon_keyspace::{KeyRef, Keys, Keyspace, ValueRef};
+use pontoon_keyspace::{KeyRef, Keyspace, ValueRef};
 use pontoon_resp::slot;
 
 use crate::EngineState;

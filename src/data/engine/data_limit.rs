@@ -11,7 +11,6 @@
 use pontoon_common::memory::pressure;
 use pontoon_keyspace::evict::Policy;
 use pontoon_keyspace::mutation::version::COMPACT_LAYOUT;
-use pontoon_keyspace::{Keys, SystemTables};
 
 use crate::EngineState;
 
@@ -87,7 +86,7 @@ mod tests {
     use pontoon_common::clock::Clock;
     use pontoon_keyspace::mutation::Mutation;
     use pontoon_keyspace::types::Seed;
-    use pontoon_keyspace::{Effects, Mutate, new_keyspace};
+    use pontoon_keyspace::{Effects, Keyspace};
 
     use super::*;
     use crate::command::Settings;
@@ -117,7 +116,7 @@ mod tests {
     }
 
     fn before_upgrade() -> EngineState {
-        let mut keyspace = new_keyspace(1, Seed::new(1, 2));
+        let mut keyspace = Keyspace::new(1, Seed::new(1, 2));
         keyspace.set_cluster_version(COMPACT_LAYOUT - 1);
         let mut state = EngineState::new(keyspace, Settings::default(), Clock::system());
         state.settings.maxmemory = state.memory() + 100_000;

@@ -20,7 +20,6 @@ use std::task::Poll;
 use std::time::Duration;
 
 use pontoon_common::fault_injection;
-use pontoon_keyspace::SystemTables;
 use pontoon_keyspace::mutation::{Mutation, version};
 use pontoon_keyspace::system::{ASYNC_MARKER, Table};
 

@@ -11,7 +11,6 @@
 mod tests;
 
 use pontoon_common::memory::pressure;
-use pontoon_keyspace::Keys;
 use pontoon_keyspace::evict;
 use pontoon_keyspace::mutation::Mutation;
 

@@ -18,7 +18,6 @@ use crate::command::ctx::Stats;
 use crate::limits::{EXPIRE_FIELDS_PER_SLICE_MAX, EXPIRE_SLICES_PER_BATCH_MAX};
 use crate::lock_times::{self, Cause};
 use crate::slices::{Pacer, Slice};
-use pontoon_keyspace::Keys;
 
 impl Engine {
     /// Deletes expired fields until none is left, expiry is suspended, or `has_space` reports that

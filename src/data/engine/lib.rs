@@ -69,7 +69,6 @@ pub use self::state::{EngineState, Proposal, Role};
 
 use pontoon_common::background;
 use pontoon_common::clock::Clock;
-use pontoon_keyspace::Keys;
 use pontoon_keyspace::Keyspace;
 
 use self::clock::{ClockAnchor, ClusterClock};

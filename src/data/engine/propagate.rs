@@ -1,8 +1,8 @@
 //! Records executed commands for the replication stream: see [`crate::command::propagate`].
 
+use pontoon_keyspace::KeyRef;
 use pontoon_keyspace::clock_offset::ClockOffset;
 use pontoon_keyspace::mutation::codec::Reader;
-use pontoon_keyspace::{KeyRef, Keys};
 
 use super::state::EngineState;
 use crate::command::Args;

@@ -13,7 +13,7 @@ use pontoon_keyspace::mutation::{Mutation, version};
 use pontoon_keyspace::shard::{self, Hidden, Ownership, Phase};
 use pontoon_keyspace::system::Table;
 use pontoon_keyspace::transactions::keys_of;
-use pontoon_keyspace::{KeyRef, Keys, Keyspace, Mutate, SystemTables, evict};
+use pontoon_keyspace::{KeyRef, Keyspace, evict};
 
 use crate::EngineState;
 pub use crate::command::generic::dump::build_stream;

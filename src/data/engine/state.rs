@@ -154,7 +154,7 @@ pub struct EngineState {
 /// Creates a state without data, in the leader role. It is used to run connection commands
 /// while a script holds the engine's lock.
 pub fn placeholder(users: Users) -> EngineState {
-    let ks = pontoon_keyspace::new_keyspace(1, pontoon_keyspace::types::Seed::default());
+    let ks = Keyspace::new(1, pontoon_keyspace::types::Seed::default());
     let mut state = EngineState::new(ks, Settings::default(), Clock::system());
     state.role = Role::Leading { epoch: 0 };
     state.users = users;
@@ -247,7 +247,7 @@ impl EngineState {
         let databases = self.ks.configured();
         let seed = self.ks.seed;
         let limits = self.ks.limits;
-        let empty = pontoon_keyspace::new_keyspace(databases, seed);
+        let empty = Keyspace::new(databases, seed);
         let old = std::mem::replace(&mut self.ks, empty);
         self.ks.limits = limits;
         self.tiering.reset();

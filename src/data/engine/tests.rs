@@ -7,8 +7,6 @@ use bytes::Bytes;
 
 use pontoon_common::clock::{Manual, Source};
 use pontoon_common::limits::TURN_LEN_MAX;
-use pontoon_keyspace::Keys;
-use pontoon_keyspace::Mutate;
 use pontoon_keyspace::evict::Policy;
 use pontoon_keyspace::mutation::codec::PIECE_LEN_MAX;
 use pontoon_keyspace::mutation::{Mutation, version};
@@ -21,11 +19,11 @@ use crate::command::Settings;
 
 fn engine() -> Arc<Engine> {
     let engine = Engine::new(
-        pontoon_keyspace::new_keyspace(2, Seed::new(1, 2)),
+        pontoon_keyspace::Keyspace::new(2, Seed::new(1, 2)),
         Settings::default(),
     );
     engine.lock().reset(
-        pontoon_keyspace::new_keyspace(2, Seed::new(1, 2)),
+        pontoon_keyspace::Keyspace::new(2, Seed::new(1, 2)),
         Default::default(),
         (0, 0),
     );
@@ -170,7 +168,7 @@ fn entries_of_an_older_epoch_do_not_cancel_an_opening() {
 #[test]
 fn commits_during_an_opening_do_not_reset_time_to_the_wall_clock() {
     let at = |boot_ms, wall_ms| {
-        let keyspace = || pontoon_keyspace::new_keyspace(1, Seed::new(1, 2));
+        let keyspace = || pontoon_keyspace::Keyspace::new(1, Seed::new(1, 2));
         let time = Clock::new(Manual::new(boot_ms, wall_ms));
         let engine = Engine::with_clock(keyspace(), Settings::default(), time);
         engine.lock().reset(keyspace(), Default::default(), (0, 0));
@@ -316,7 +314,7 @@ impl Source for SteppingClock {
 
 #[test]
 fn slow_cycles_are_reported_to_the_latency_monitor() {
-    let keyspace = || pontoon_keyspace::new_keyspace(1, Seed::new(1, 2));
+    let keyspace = || pontoon_keyspace::Keyspace::new(1, Seed::new(1, 2));
     let time = Clock::new(Arc::new(SteppingClock(AtomicU64::new(1 << 50))));
     let engine = Engine::with_clock(keyspace(), Settings::default(), time);
     engine.lock().reset(keyspace(), Default::default(), (0, 0));
@@ -487,7 +485,7 @@ fn a_node_stops_at_a_version_that_it_does_not_know() {
 /// A standby needs access times to choose eviction victims after it is promoted.
 #[test]
 fn a_standby_notes_when_keys_were_written() {
-    let keyspace = || pontoon_keyspace::new_keyspace(1, Seed::new(1, 2));
+    let keyspace = || pontoon_keyspace::Keyspace::new(1, Seed::new(1, 2));
     let time = Manual::new(1_000, 1_000_000_000);
     let clock = Clock::new(time.clone());
     let engine = Engine::with_clock(keyspace(), Settings::default(), clock);
@@ -563,7 +561,7 @@ async fn readers_are_woken_when_loading_ends() {
     let reads = tokio::spawn(async move { reader.loaded().await });
     tokio::task::yield_now().await;
     assert!(!reads.is_finished());
-    let ks = pontoon_keyspace::new_keyspace(2, Seed::new(1, 2));
+    let ks = pontoon_keyspace::Keyspace::new(2, Seed::new(1, 2));
     engine.lock().reset(ks, Default::default(), (0, 0));
     let woken = tokio::time::timeout(Duration::from_secs(10), reads).await;
     woken.expect("it is woken").expect("the task finishes");

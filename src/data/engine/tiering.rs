@@ -22,10 +22,10 @@ use std::time::Duration;
 use hdrhistogram::Histogram;
 
 use pontoon_common::write_batch::WriteBatch;
+use pontoon_keyspace::Garbage;
 use pontoon_keyspace::mutation::{Mutation, version};
 use pontoon_keyspace::system::Table;
 use pontoon_keyspace::tiering::{self as tiers, LAYOUT_ENTRY, Sizes, Tick};
-use pontoon_keyspace::{Garbage, SystemTables};
 
 use self::fetch::Fetches;
 use crate::EngineState;

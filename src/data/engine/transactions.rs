@@ -28,7 +28,6 @@ use std::sync::Arc;
 use bytes::BytesMut;
 
 use pontoon_common::fault_injection;
-use pontoon_keyspace::SystemTables;
 use pontoon_keyspace::clock_offset::ClockOffset;
 use pontoon_keyspace::locks::Locks;
 use pontoon_keyspace::mutation::Mutation;

@@ -37,7 +37,7 @@ impl Committer {
     pub fn start(engine: Arc<Engine>, databases: u32) -> std::io::Result<Committer> {
         engine.set_lease(|| true);
         let mut core = engine.lock();
-        let mut empty = pontoon_keyspace::new_keyspace(databases, core.ks.seed);
+        let mut empty = pontoon_keyspace::Keyspace::new(databases, core.ks.seed);
         digest::stop_maintaining(&mut empty);
         core.reset(empty, Default::default(), (0, 0));
         core.set_group_commit(false);

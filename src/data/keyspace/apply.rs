@@ -15,7 +15,7 @@ use super::strings::ByteString;
 use super::tiering::sweep;
 use super::undo::Undo;
 use super::value::{Coll, Entry, STR_ROW_MAX, Value};
-use super::{Effects, KeyRef, Keys, Keyspace};
+use super::{Effects, KeyRef, Keyspace};
 
 /// The fewest bytes that the row of a new key adds to a batch.
 const KEY_ROW_LEN_MIN: usize = 16;
@@ -48,23 +48,20 @@ fn diverged(operation: &'static str, mutation: &Mutation<'_>) -> Diverged {
     }
 }
 
-/// Changes the data set.
-pub trait Mutate {
+impl Keyspace {
     /// Applies one mutation. An error means that this node's data has diverged; nothing was
     /// changed.
-    fn mutate(&mut self, mutation: &Mutation<'_>, effects: &mut Effects) -> Result<(), Diverged>;
-}
-
-impl Mutate for Keyspace {
-    fn mutate(&mut self, mutation: &Mutation<'_>, effects: &mut Effects) -> Result<(), Diverged> {
+    pub fn mutate(
+        &mut self,
+        mutation: &Mutation<'_>,
+        effects: &mut Effects,
+    ) -> Result<(), Diverged> {
         if self.usage.observes_changes() {
             return self.apply_observed(mutation, effects);
         }
         self.apply_unobserved(mutation, effects)
     }
-}
 
-impl Keyspace {
     pub(crate) fn apply_unobserved(
         &mut self,
         mutation: &Mutation<'_>,

@@ -21,7 +21,7 @@ use super::edits::Edit;
 use super::rows::{self, Kind};
 use super::strings::{ByteString, PIECE_LEN, piece, pieces_of};
 use super::value::{STR_ROW_MAX, Value};
-use super::{Effects, KeyRef, Keys, Keyspace, tiering};
+use super::{Effects, KeyRef, Keyspace, tiering};
 use crate::mutation::Mutation;
 use crate::mutation::codec::put_u64;
 use crate::types::{Keyed, Small, Table};

@@ -12,7 +12,7 @@ use xxhash_rust::xxh3::{Xxh3Default, xxh3_64, xxh3_64_with_seed, xxh3_128};
 
 use super::strings::{ByteString, PIECE_LEN};
 use super::value::{Coll, ElementRows, EntryRef, STR_ROW_MAX, ValueRef};
-use super::{Keys, Keyspace, lists, rows, streams};
+use super::{Keyspace, lists, rows, streams};
 use crate::types::list::Label;
 
 /// Maximum bytes of input whose parts are copied into one buffer before hashing, which is faster
@@ -286,7 +286,7 @@ impl Keyspace {
 
     /// Returns a keyspace without keys whose digests are computed from the keys of this one.
     fn with_recomputed_digests(&self) -> Keyspace {
-        let mut copy = crate::new_keyspace(self.databases(), self.seed);
+        let mut copy = Keyspace::new(self.databases(), self.seed);
         for (db, totals) in (0..).zip(&mut copy.dbs) {
             totals.digest = self.keys(db).fold(0u128, |sum, stored| {
                 let mut entry = stored.to_entry();

@@ -10,7 +10,7 @@ use super::deltas::{Index, RowSet};
 use super::lazyfree::LAZYFREE_THRESHOLD_BYTES;
 use super::undo::{Key, Undo};
 use super::value::{Value, ValueRef};
-use super::{Effects, Keys, Keyspace, streams};
+use super::{Effects, Keyspace, streams};
 use crate::types::List;
 use crate::types::list::Label;
 use crate::types::stream::Trimmed;

@@ -10,7 +10,7 @@ use crate::keys::PROTECTED_SKIPS_MAX;
 use crate::mutation::Mutation;
 use crate::shard::is_protected;
 use crate::types::Small;
-use crate::{Diverged, Effects, Keys, Keyspace, Mutate};
+use crate::{Diverged, Effects, Keyspace};
 
 /// The hashes of one database that have expiring fields, soonest first.
 pub(super) type Hashes = BTreeSet<(u64, Small)>;

@@ -8,7 +8,7 @@ use smallvec::SmallVec;
 
 use crate::compact::table::Handle;
 use crate::types::Seed;
-use crate::{Keys, Keyspace, Position};
+use crate::{Keyspace, Position};
 
 /// The recommended number of keys to prefetch together.
 pub const GROUP_LEN: usize = 16;
@@ -112,13 +112,13 @@ impl Hints {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::Effects;
     use crate::mutation::Mutation;
-    use crate::{Effects, Mutate, new_keyspace};
 
     const GROUP: [&[u8]; 4] = [b"a", b"absent", b"b", b"c"];
 
     fn prefetched() -> (Keyspace, Hints) {
-        let mut keyspace = new_keyspace(2, Seed::new(1, 2));
+        let mut keyspace = Keyspace::new(2, Seed::new(1, 2));
         for (db, key) in [(0, b"a"), (0, b"b"), (0, b"c"), (1, b"b"), (1, b"a")] {
             let set = Mutation::StrSet {
                 db,

@@ -10,11 +10,11 @@ pub mod snapshots;
 
 use std::collections::BTreeMap;
 
+use crate::Keyspace;
 use crate::mutation::Mutation;
 use crate::system::Table;
 use crate::types::{Hash, Small};
 use crate::value::{Entry, ValueRef};
-use crate::{Keys, Keyspace, SystemTables};
 use snapshots::Snapshots;
 
 /// Names without their slot, and values.

@@ -1,5 +1,4 @@
-//! Read access to keys, through [`Keys`]. Keys that are stored as packed records are read without
-//! unpacking them.
+//! Read access to keys. Keys that are stored as packed records are read without unpacking them.
 
 use std::ops::ControlFlow;
 
@@ -16,7 +15,7 @@ use crate::system::Table;
 use crate::tiering::{ColdKey, ColdRef, ValueKind};
 use crate::types::{Str, View};
 use crate::value::{Entry, EntryRef, TABLE_SLOT_BYTES, ValueRef};
-use crate::{IMPORT_LEASE, Keyspace, SystemTables, field_expiry};
+use crate::{IMPORT_LEASE, Keyspace, field_expiry};
 
 pub use crate::compact::table::Handle as Position;
 
@@ -197,7 +196,7 @@ impl<'a> KeyRef<'a> {
         (stored + expiry) as u64
     }
 
-    /// The key's share of [`Keys::classic_bytes`].
+    /// The key's share of [`Keyspace::classic_bytes`].
     #[inline]
     pub(crate) fn classic_bytes(&self) -> u64 {
         match self {
@@ -229,81 +228,15 @@ pub struct DbSize {
     pub expiry_bytes: usize,
 }
 
-/// Access to keys, in whichever form they are stored.
-pub trait Keys {
-    fn position(&self, db: u32, hash: u64, key: &[u8]) -> Option<Position>;
-
-    /// Returns a key's hash and position, and makes the next lookups of the same key cheaper.
-    fn seek(&mut self, db: u32, key: &[u8]) -> (u64, Option<Position>);
-
-    /// Returns [`crate::types::Seed::hash`] of a key, reusing the cached hash if it is the most
-    /// recently used key.
-    fn hash_of(&self, db: u32, key: &[u8]) -> u64;
-
-    fn key_at(&self, db: u32, position: Position) -> KeyRef<'_>;
-
-    /// Looks up a key, even if it has expired.
-    fn key(&self, db: u32, key: &[u8]) -> Option<KeyRef<'_>>;
-
-    /// Returns the key at `position` as an entry. A packed record or a cold value is copied. The
-    /// copy is kept until the next change or [`Keys::drop_unpacked`], so a loop over many keys
-    /// should use [`KeyRef::with_entry`] instead.
-    fn unpack(&self, db: u32, position: Position) -> EntryRef<'_>;
-
-    /// Looks up a key, even if it has expired, and unpacks it as [`Keys::unpack`] does.
-    fn entry_ref(&self, db: u32, key: &[u8]) -> Option<EntryRef<'_>>;
-
-    fn drop_unpacked(&mut self);
-
-    fn set_access(&mut self, db: u32, position: Position, access: u32);
-
-    /// Runs `update` on a key's eviction state ([`Entry::access`]), if the key exists.
-    fn update_access(&mut self, db: u32, key: &[u8], update: impl FnOnce(&mut u32));
-
-    /// Whether a running import has suspended key expiry. In that case a key is deleted only when
-    /// it expires on the server that is being imported.
-    fn is_expiry_suspended(&self, now_ms: u64) -> bool;
-
-    fn db_size(&self, db: u32) -> DbSize;
-
-    /// All keys of a database, in no particular order.
-    fn keys(&self, db: u32) -> impl Iterator<Item = KeyRef<'_>>;
-
-    /// See [`crate::types::Table::scan`].
-    fn scan(&self, db: u32, cursor: u64, count: usize, mut visit: impl FnMut(KeyRef<'_>)) -> u64 {
-        let mut seen = 0;
-        self.scan_while(db, cursor, |key| {
-            visit(key);
-            seen += 1;
-            seen < count
-        })
-    }
-
-    /// Like [`Keys::scan`], until `visit` returns false. Each call of either method hashes and
-    /// sorts a bucket of dozens of keys, so a call for each key would be slow.
-    fn scan_while(&self, db: u32, cursor: u64, visit: impl FnMut(KeyRef<'_>) -> bool) -> u64;
-
-    fn random_key(&self, db: u32, rng: &mut impl RngCore) -> Option<KeyRef<'_>>;
-
-    /// Returns a sample of about `count` of a database's expiry times.
-    fn sample_expiries(&self, db: u32, count: usize) -> Vec<u64>;
-
-    /// Returns the value that [`Keyspace::bytes`] would have in the *classic* layout of releases
-    /// before cluster version 3, where every key is an [`Entry`]. It can be a slight underestimate.
-    fn classic_bytes(&self) -> u64;
-
-    /// [`Keyspace::bytes`] computed from scratch, for tests.
-    fn recount_bytes(&self) -> u64;
-}
-
-impl Keys for Keyspace {
+impl Keyspace {
     #[inline]
-    fn position(&self, db: u32, hash: u64, key: &[u8]) -> Option<Position> {
+    pub fn position(&self, db: u32, hash: u64, key: &[u8]) -> Option<Position> {
         self.compact.table(db)?.find(hash, key)
     }
 
+    /// Returns a key's hash and position, and makes the next lookups of the same key cheaper.
     #[inline(always)]
-    fn seek(&mut self, db: u32, key: &[u8]) -> (u64, Option<Position>) {
+    pub fn seek(&mut self, db: u32, key: &[u8]) -> (u64, Option<Position>) {
         let Some(table) = self.compact.tables_mut().get_mut(db as usize) else {
             return (self.seed.hash(key), None);
         };
@@ -315,8 +248,10 @@ impl Keys for Keyspace {
         (hash, handle)
     }
 
+    /// Returns [`crate::types::Seed::hash`] of a key, reusing the cached hash if it is the most
+    /// recently used key.
     #[inline]
-    fn hash_of(&self, db: u32, key: &[u8]) -> u64 {
+    pub fn hash_of(&self, db: u32, key: &[u8]) -> u64 {
         let recent = self
             .compact
             .table(db)
@@ -325,7 +260,7 @@ impl Keys for Keyspace {
     }
 
     #[inline(always)]
-    fn key_at(&self, db: u32, position: Position) -> KeyRef<'_> {
+    pub fn key_at(&self, db: u32, position: Position) -> KeyRef<'_> {
         match self.compact.tables()[db as usize].at(position) {
             KeyRef::Record(record) if record.kind == Kind::Cold => KeyRef::Cold(ColdRef {
                 keyspace: self,
@@ -336,34 +271,40 @@ impl Keys for Keyspace {
         }
     }
 
+    /// Looks up a key, even if it has expired.
     #[inline]
-    fn key(&self, db: u32, key: &[u8]) -> Option<KeyRef<'_>> {
+    pub fn key(&self, db: u32, key: &[u8]) -> Option<KeyRef<'_>> {
         Some(self.key_at(db, self.locate(db, key)?))
     }
 
+    /// Returns the key at `position` as an entry. A packed record or a cold value is copied. The
+    /// copy is kept until the next change or [`Self::drop_unpacked`], so a loop over many keys
+    /// should use [`KeyRef::with_entry`] instead.
     #[inline]
-    fn unpack(&self, db: u32, position: Position) -> EntryRef<'_> {
+    pub fn unpack(&self, db: u32, position: Position) -> EntryRef<'_> {
         match self.key_at(db, position) {
             KeyRef::Entry(entry) => entry,
             key => self.compact.copy(db, position, || key.to_entry()),
         }
     }
 
-    fn entry_ref(&self, db: u32, key: &[u8]) -> Option<EntryRef<'_>> {
+    /// Looks up a key, even if it has expired, and unpacks it as [`Self::unpack`] does.
+    pub fn entry_ref(&self, db: u32, key: &[u8]) -> Option<EntryRef<'_>> {
         Some(self.unpack(db, self.locate(db, key)?))
     }
 
     #[inline]
-    fn drop_unpacked(&mut self) {
+    pub fn drop_unpacked(&mut self) {
         self.compact.drop_unpacked();
     }
 
     #[inline(always)]
-    fn set_access(&mut self, db: u32, position: Position, access: u32) {
+    pub fn set_access(&mut self, db: u32, position: Position, access: u32) {
         self.compact.table_mut(db).set_access(position, access);
     }
 
-    fn update_access(&mut self, db: u32, key: &[u8], update: impl FnOnce(&mut u32)) {
+    /// Runs `update` on a key's eviction state ([`Entry::access`]), if the key exists.
+    pub fn update_access(&mut self, db: u32, key: &[u8], update: impl FnOnce(&mut u32)) {
         if let Some(position) = self.locate(db, key) {
             let mut access = self.key_at(db, position).access();
             update(&mut access);
@@ -371,13 +312,15 @@ impl Keys for Keyspace {
         }
     }
 
-    fn is_expiry_suspended(&self, now_ms: u64) -> bool {
+    /// Whether a running import has suspended key expiry. In that case a key is deleted only when
+    /// it expires on the server that is being imported.
+    pub fn is_expiry_suspended(&self, now_ms: u64) -> bool {
         let lease = self.system.table(Table::Source).get(IMPORT_LEASE);
         let until = lease.and_then(|row| parse_u64(row.split(|b| *b == b' ').next()?));
         until.is_some_and(|until| until > now_ms)
     }
 
-    fn db_size(&self, db: u32) -> DbSize {
+    pub fn db_size(&self, db: u32) -> DbSize {
         let Some(table) = self.compact.table(db) else {
             return DbSize::default();
         };
@@ -390,33 +333,61 @@ impl Keys for Keyspace {
         }
     }
 
-    fn keys(&self, db: u32) -> impl Iterator<Item = KeyRef<'_>> {
+    /// All keys of a database, in no particular order.
+    pub fn keys(&self, db: u32) -> impl Iterator<Item = KeyRef<'_>> {
         let handles = self.compact.table(db).into_iter().flat_map(|t| t.handles());
         handles.map(move |handle| self.key_at(db, handle))
     }
 
-    fn scan_while(&self, db: u32, cursor: u64, mut visit: impl FnMut(KeyRef<'_>) -> bool) -> u64 {
+    /// See [`crate::types::Table::scan`].
+    pub fn scan(
+        &self,
+        db: u32,
+        cursor: u64,
+        count: usize,
+        mut visit: impl FnMut(KeyRef<'_>),
+    ) -> u64 {
+        let mut seen = 0;
+        self.scan_while(db, cursor, |key| {
+            visit(key);
+            seen += 1;
+            seen < count
+        })
+    }
+
+    /// Like [`Self::scan`], until `visit` returns false. Each call of either method hashes and
+    /// sorts a bucket of dozens of keys, so a call for each key would be slow.
+    pub fn scan_while(
+        &self,
+        db: u32,
+        cursor: u64,
+        mut visit: impl FnMut(KeyRef<'_>) -> bool,
+    ) -> u64 {
         let Some(table) = self.compact.table(db) else {
             return 0;
         };
         table.scan_while(&self.seed, cursor, |handle| visit(self.key_at(db, handle)))
     }
 
-    fn random_key(&self, db: u32, rng: &mut impl RngCore) -> Option<KeyRef<'_>> {
+    pub fn random_key(&self, db: u32, rng: &mut impl RngCore) -> Option<KeyRef<'_>> {
         Some(self.key_at(db, self.compact.table(db)?.random(rng)?))
     }
 
-    fn sample_expiries(&self, db: u32, count: usize) -> Vec<u64> {
+    /// Returns a sample of about `count` of a database's expiry times.
+    pub fn sample_expiries(&self, db: u32, count: usize) -> Vec<u64> {
         let table = self.compact.table(db);
         table.map_or_else(Vec::new, |table| table.sample_expiries(count))
     }
 
-    fn classic_bytes(&self) -> u64 {
+    /// Returns the value that [`Keyspace::bytes`] would have in the *classic* layout of releases
+    /// before cluster version 3, where every key is an [`Entry`]. It can be a slight underestimate.
+    pub fn classic_bytes(&self) -> u64 {
         let tables = self.compact.tables().iter();
         tables.map(|table| table.usage().classic_bytes).sum()
     }
 
-    fn recount_bytes(&self) -> u64 {
+    /// [`Keyspace::bytes`] computed from scratch, for tests.
+    pub fn recount_bytes(&self) -> u64 {
         let keys = (0..self.databases()).flat_map(|db| self.keys(db));
         let overheads = self
             .compact
@@ -426,9 +397,7 @@ impl Keys for Keyspace {
         let bytes: u64 = keys.map(|key| key.compact_bytes()).chain(overheads).sum();
         bytes + self.delta_bytes()
     }
-}
 
-impl Keyspace {
     #[inline]
     pub(crate) fn locate(&self, db: u32, key: &[u8]) -> Option<Position> {
         self.compact.table(db)?.locate(&self.seed, key).1

@@ -1,7 +1,7 @@
 //! The data set in memory: databases of keys that only mutations can change. This crate also has
 //! the data structures (`types`), the mutations (`mutation`) and Redis's serialization (`rdb`).
 //!
-//! Invariant: every change goes through [`Mutate::mutate`]; commands only read. The primary and
+//! Invariant: every change goes through [`Keyspace::mutate`]; commands only read. The primary and
 //! its standbys therefore run the same code, and equal mutations produce equal data, digests and
 //! store rows. An expired key stays until a mutation deletes it; callers check for expiry against
 //! the cluster time ([`EntryRef::expired`]).
@@ -54,12 +54,12 @@ use crate::compact::Compact;
 use crate::types::{Limits, Seed};
 use crate::undo::Undo;
 
-pub use apply::{Diverged, Mutate};
+pub use apply::Diverged;
 pub use compact::defrag::DefragPass;
-pub use keys::{KeyRef, Keys, Position};
+pub use keys::{KeyRef, Position};
 pub use lazyfree::{Freed, Garbage};
 pub use sequence::Sequence;
-pub use system::{System, SystemTables};
+pub use system::System;
 pub use undo::Undos;
 pub use value::{Coll, Entry, EntryRef, Value, ValueRef};
 
@@ -172,13 +172,9 @@ pub struct Keyspace {
     maintains_digest: bool,
 }
 
-/// Creates an empty data set. The `databases` setting can override the number of databases.
-pub fn new_keyspace(databases: u32, seed: Seed) -> Keyspace {
-    Keyspace::new(databases, seed)
-}
-
 impl Keyspace {
-    fn new(databases: u32, seed: Seed) -> Self {
+    /// Creates an empty data set. The `databases` setting can override the number of databases.
+    pub fn new(databases: u32, seed: Seed) -> Self {
         let mut keyspace = Keyspace {
             seed,
             limits: Limits::new(seed),

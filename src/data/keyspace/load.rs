@@ -13,7 +13,7 @@ use pontoon_common::limits::DATABASES_MAX;
 use super::deltas::KeyDeltas;
 use super::rows::{self, Kind};
 use super::value::{Coll, Entry, Value};
-use super::{Keyspace, lists, new_keyspace, streams, strings};
+use super::{Keyspace, lists, streams, strings};
 use crate::modules::ModuleValue;
 use crate::types::{Hash, Limits, List, Seed, Set, Small, Str, Stream, ZSet};
 
@@ -90,7 +90,7 @@ fn without_keys(
     recorded: &Recorded,
     limits: Limits,
 ) -> Result<Keyspace, Error> {
-    let mut keyspace = new_keyspace(recorded.databases, recorded.seed);
+    let mut keyspace = Keyspace::new(recorded.databases, recorded.seed);
     keyspace.limits = limits;
     keyspace.limits.seed = recorded.seed;
     keyspace.next_gen = recorded.next_gen;

@@ -17,9 +17,9 @@ use smallvec::SmallVec;
 
 use pontoon_common::fault_injection;
 
+use crate::Keyspace;
 use crate::region::Following;
 use crate::transactions::{Intent, Ticket};
-use crate::{Keys, Keyspace};
 
 /// The estimated memory of a lock or a stored record, apart from its name and value.
 pub const ENTRY_OVERHEAD: usize = 96;

@@ -11,7 +11,7 @@ use crate::strings::ByteString;
 use crate::types::size::zero_padded;
 use crate::types::{Small, View, alloc_size};
 use crate::value::{Coll, Entry, Value};
-use crate::{Effects, Keys, Keyspace};
+use crate::{Effects, Keyspace};
 
 /// A JSON document or a Bloom filter.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -10,7 +10,7 @@ use bytes::Bytes;
 
 use crate::mutation::codec::{Error, get_bytes, get_u64, put_bytes, put_u64};
 use crate::system::Table;
-use crate::{Effects, Keyspace, Sequence, System, SystemTables};
+use crate::{Effects, Keyspace, Sequence, System};
 
 /// The name of the [`Pairing`] in `Table::Pairing`, and of the [`Following`] in `Table::Following`.
 pub const NAME: &[u8] = b"region";
@@ -312,7 +312,6 @@ mod tests {
     use super::*;
     use crate::mutation::Mutation;
     use crate::types::Seed;
-    use crate::{Mutate, new_keyspace};
 
     fn position() -> Position {
         Position {
@@ -387,7 +386,7 @@ mod tests {
 
     #[test]
     fn only_the_pairing_counts_toward_the_digest() {
-        let mut keyspace = new_keyspace(1, Seed::default());
+        let mut keyspace = Keyspace::new(1, Seed::default());
         let mut put = |table: Table, value: &[u8]| {
             let put = Mutation::SystemPut {
                 table: table as u8,

@@ -48,7 +48,7 @@ pub struct RowDigest {
 impl Default for RowDigest {
     fn default() -> RowDigest {
         RowDigest {
-            keyspace: crate::new_keyspace(1, Seed::default()),
+            keyspace: Keyspace::new(1, Seed::default()),
             databases: BTreeMap::new(),
             sums: BTreeMap::new(),
             keys: 0,

@@ -11,11 +11,10 @@ use std::collections::BTreeMap;
 
 use pontoon_common::ids::LogId;
 
-use crate::Keys;
 use crate::indexing;
 use crate::mutation::Mutation;
 use crate::system::{ASYNC_MARKER, Table};
-use crate::{Effects, Keyspace, Mutate, SystemTables};
+use crate::{Effects, Keyspace};
 
 const ALLOW_LIST: &[u8] = b"allow-list";
 const DATABASES: &[u8] = b"databases";

@@ -24,7 +24,7 @@ use crate::mutation::version;
 use crate::system::Table;
 use crate::tiering::{Summary, Tier, ValueKind};
 use crate::value::STR_ROW_MAX;
-use crate::{KeyRef, Keys, Keyspace, System, SystemTables, digest};
+use crate::{KeyRef, Keyspace, System, digest};
 
 /// The name of the [`Ownership`] in [`Table::Shard`].
 pub const NAME: &[u8] = b"shard";

@@ -20,7 +20,7 @@ use pontoon_common::write_batch::WriteBatch;
 
 use super::undo::Undo;
 use super::value::{Coll, STR_ROW_MAX, Value};
-use super::{Effects, Keys, Keyspace, deltas, digest, rows};
+use super::{Effects, Keyspace, deltas, digest, rows};
 use crate::types::{Small, Str, View};
 
 /// The length in bytes of a *piece*, the unit in which a partial write to a string is stored and

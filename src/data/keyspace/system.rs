@@ -116,29 +116,6 @@ fn digest_of(table: u8, name: &[u8], value: &[u8]) -> u128 {
     xxh3_128(&buf)
 }
 
-/// Read access to the system tables.
-pub trait SystemTables {
-    fn table(&self, table: Table) -> TableRef<'_>;
-
-    /// The current cluster version.
-    fn cluster_version(&self) -> u32;
-}
-
-impl SystemTables for System {
-    #[inline]
-    fn table(&self, table: Table) -> TableRef<'_> {
-        TableRef {
-            system: self,
-            number: table as u8,
-        }
-    }
-
-    #[inline]
-    fn cluster_version(&self) -> u32 {
-        self.cluster_version.unwrap_or(1)
-    }
-}
-
 /// The entries of one system table.
 #[derive(Clone, Copy)]
 pub struct TableRef<'a> {
@@ -179,6 +156,20 @@ impl<'a> TableRef<'a> {
 }
 
 impl System {
+    #[inline]
+    pub fn table(&self, table: Table) -> TableRef<'_> {
+        TableRef {
+            system: self,
+            number: table as u8,
+        }
+    }
+
+    /// The current cluster version.
+    #[inline]
+    pub fn cluster_version(&self) -> u32 {
+        self.cluster_version.unwrap_or(1)
+    }
+
     pub(super) fn digest(&self) -> u128 {
         self.digest
     }

@@ -12,7 +12,7 @@ use crate::load::streaming::{Load, OnRow, RowSource};
 use crate::row_digest::{Added, KeyDigest, RowDigest};
 use crate::tiering::{self, ReadError, Resolver, ValueStore};
 use crate::types::{Limits, Seed};
-use crate::{KeyRef, Keys, Keyspace, deltas, new_keyspace, rows};
+use crate::{KeyRef, Keyspace, deltas, rows};
 
 /// A store that keeps the rows in a map.
 #[derive(Default, Clone)]
@@ -159,7 +159,7 @@ pub(crate) fn lists_expiring_hashes(keyspace: &Keyspace) -> bool {
 }
 
 pub(crate) fn empty() -> Keyspace {
-    let mut keyspace = new_keyspace(2, Seed::new(1, 2));
+    let mut keyspace = Keyspace::new(2, Seed::new(1, 2));
     keyspace.limits.stream_node_max_entries = 2;
     keyspace
 }

@@ -35,7 +35,7 @@ use crate::compact::record::{Kind, Record};
 use crate::compact::slab::Item;
 use crate::compact::table::Handle;
 use crate::types::Small;
-use crate::{Garbage, KeyRef, Keys, Keyspace, evict};
+use crate::{Garbage, KeyRef, Keyspace, evict};
 
 pub use self::dirty::Tick;
 pub use self::mutations::{is_movable, makes_resident, needed_key, seal};

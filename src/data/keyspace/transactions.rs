@@ -14,7 +14,7 @@ use crate::locks::Mode;
 use crate::mutation::Mutation;
 use crate::mutation::codec::{Reader, Writer, get_bytes, get_u64, put_bytes, put_u64};
 use crate::system::Table;
-use crate::{Effects, Keyspace, System, SystemTables};
+use crate::{Effects, Keyspace, System};
 
 pub const TABLES: [Table; 4] = [
     Table::Intents,

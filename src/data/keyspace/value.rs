@@ -15,7 +15,7 @@ pub use entry::{Entry, EntryRef};
 /// Maximum length in bytes of a *short* string, which the store keeps in a single row. A *long*
 /// string is split into chunks of this size, with one row each.
 pub const STR_ROW_MAX: usize = 16 * 1024;
-/// Estimated bytes per key that the hash table uses; see [`crate::Keys::classic_bytes`].
+/// Estimated bytes per key that the hash table uses; see [`crate::Keyspace::classic_bytes`].
 pub(crate) const TABLE_SLOT_BYTES: usize = 14;
 
 /// A collection or a long string, with its metadata for the store and the digest.

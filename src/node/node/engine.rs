@@ -14,7 +14,7 @@ use crate::{clock_anchor, disk_limits};
 
 /// Returns an engine that has no data yet.
 pub(crate) fn start(env: &dyn Env, config: &config::Node) -> anyhow::Result<Arc<Engine>> {
-    let keyspace = pontoon_keyspace::new_keyspace(config.databases as u32, Seed::default());
+    let keyspace = pontoon_keyspace::Keyspace::new(config.databases as u32, Seed::default());
     let settings = Settings {
         maxmemory: config.maxmemory(),
         ..Settings::default()

@@ -19,9 +19,7 @@ use futures_util::future::join_all;
 use openraft::rt::WatchReceiver as _;
 use tokio::sync::OwnedMutexGuard;
 
-use pontoon_engine::command::ctx::DataAccess;
 use pontoon_engine::{EngineState, region};
-use pontoon_keyspace::SystemTables;
 use pontoon_keyspace::mutation::{Mutation, version};
 use pontoon_keyspace::region::Pairing;
 use pontoon_keyspace::system::Table;
@@ -194,13 +192,13 @@ impl Group {
 mod tests {
     use pontoon_engine::Engine;
     use pontoon_keyspace::region::{Following, NAME, Stage};
-    use pontoon_keyspace::{Effects, Mutate, new_keyspace};
+    use pontoon_keyspace::{Effects, Keyspace};
 
     use super::*;
 
     #[test]
     fn the_version_waits_for_the_other_region() {
-        let engine = Engine::new(new_keyspace(1, Default::default()), Default::default());
+        let engine = Engine::new(Keyspace::new(1, Default::default()), Default::default());
         let mut core = engine.lock();
         core.ks.set_cluster_version(version::supported() - 1);
         assert!(can_raise_version(&core));

@@ -4,8 +4,6 @@
 //! an existing service does.
 
 use pontoon_engine::EngineState;
-use pontoon_engine::command::ctx::DataAccess;
-use pontoon_keyspace::SystemTables;
 use pontoon_keyspace::mutation::Mutation;
 use pontoon_keyspace::system::Table;
 

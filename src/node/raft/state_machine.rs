@@ -139,7 +139,7 @@ impl StateMachine {
         let Some(position) = position else {
             let mut core = self.engine.lock();
             let seed = core.ks.seed;
-            let mut empty = pontoon_keyspace::new_keyspace(self.databases, seed);
+            let mut empty = Keyspace::new(self.databases, seed);
             pontoon_keyspace::tiering::attach(&mut empty, cold_values::of(&self.store));
             core.reset(empty, Sequence::default(), (0, 0));
             return Ok(());

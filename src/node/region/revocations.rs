@@ -7,7 +7,6 @@
 use pontoon_common::background;
 use pontoon_engine::EngineState;
 use pontoon_engine::region::{self, Role, deleted_users};
-use pontoon_keyspace::SystemTables;
 use pontoon_keyspace::region::Stage;
 use pontoon_keyspace::system::Table;
 use pontoon_login::console_cas::CLIENT_CRL;

@@ -32,7 +32,7 @@ impl Server {
         let settings = settings.map(|(name, value)| (text(name), text(value)));
         self.live.logins.adopt(self, &settings.collect());
 
-        let mut tables = pontoon_keyspace::new_keyspace(0, Seed::default());
+        let mut tables = pontoon_keyspace::Keyspace::new(0, Seed::default());
         rules.write(&mut tables, &mut Effects::default())?;
         self.engine.lock().users.read(&tables.system);
         Ok(())

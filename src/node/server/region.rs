@@ -17,7 +17,6 @@ use tokio::runtime::Handle;
 use pontoon_engine::EngineState;
 use pontoon_engine::command::CommandError;
 use pontoon_engine::region::{self, Role, suspension};
-use pontoon_keyspace::SystemTables;
 use pontoon_keyspace::region::Following;
 use pontoon_keyspace::system::Table;
 use pontoon_net::region_link::Receiver;

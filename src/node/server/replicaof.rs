@@ -28,13 +28,11 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 use tokio::sync::{Semaphore, watch};
 
-use pontoon_engine::command::ctx::DataAccess;
 use pontoon_engine::command::table::{Flags, Properties, Spec};
 use pontoon_engine::command::{CommandError, Ctx};
 use pontoon_engine::{EngineState, region};
 use pontoon_keyspace::mutation::Mutation;
 use pontoon_keyspace::system::Table;
-use pontoon_keyspace::{Keys, SystemTables};
 use pontoon_psync::limits::CLOCK_ERROR_MAX_MS;
 
 use super::Server;

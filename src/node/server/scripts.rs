@@ -29,7 +29,6 @@ use parking_lot::Mutex;
 use pontoon_engine::EngineState;
 use pontoon_engine::command::table::{Control, Flags, Spec};
 use pontoon_engine::command::{Args, CommandError};
-use pontoon_keyspace::SystemTables;
 use pontoon_keyspace::system::Table;
 use pontoon_script::ScriptFlags;
 

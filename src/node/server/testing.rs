@@ -63,7 +63,7 @@ pub(crate) fn server_with_raft_stats(
     raft_stats: Arc<dyn Fn() -> RaftStats + Send + Sync>,
 ) -> Arc<Server> {
     let keyspace = || {
-        let mut keyspace = pontoon_keyspace::new_keyspace(16, Seed::new(1, 2));
+        let mut keyspace = pontoon_keyspace::Keyspace::new(16, Seed::new(1, 2));
         keyspace.set_cluster_version(version::supported());
         keyspace
     };

@@ -9,7 +9,6 @@ use std::sync::Arc;
 
 use pontoon_engine::Engine;
 use pontoon_engine::command::Settings;
-use pontoon_keyspace::Keys;
 use pontoon_keyspace::mutation::entry::{self, Entry};
 use pontoon_keyspace::shard::{Ownership, SlotMap};
 use pontoon_keyspace::types::Seed;
@@ -28,7 +27,7 @@ pub(super) struct Archive {
 
 fn new_engine() -> Arc<Engine> {
     Engine::new(
-        pontoon_keyspace::new_keyspace(2, Seed::default()),
+        pontoon_keyspace::Keyspace::new(2, Seed::default()),
         Settings::default(),
     )
 }

@@ -21,7 +21,7 @@ struct Node {
 impl Node {
     fn new(boot_ms: u64, skew_ms: i64) -> Node {
         let keyspace = || {
-            let mut keyspace = pontoon_keyspace::new_keyspace(1, Seed::new(1, 2));
+            let mut keyspace = pontoon_keyspace::Keyspace::new(1, Seed::new(1, 2));
             keyspace.set_cluster_version(version::supported());
             keyspace
         };

@@ -25,7 +25,7 @@ use bytes::{Bytes, BytesMut};
 use hashbrown::{HashMap, HashSet};
 use parking_lot::Mutex;
 
-use pontoon_keyspace::{KeyRef, Keys, Keyspace, ValueRef};
+use pontoon_keyspace::{KeyRef, Keyspace, ValueRef};
 use pontoon_resp::number::{self, LongDouble};
 use pontoon_resp::{Proto, ReplyBuffer, put_request};
 

@@ -5,7 +5,6 @@
 //! makes the reply wait for their commit. The `fields` module does the same for the fields of a
 //! hash.
 
-mod access;
 mod budget;
 mod fields;
 
@@ -21,9 +20,7 @@ use pontoon_keyspace::shard::has_protected_keys;
 use pontoon_keyspace::system::Table;
 use pontoon_keyspace::transactions::TABLES as TRANSACTION_TABLES;
 use pontoon_keyspace::types::{Hash, List, Set, Str, Stream, ZSet};
-use pontoon_keyspace::{
-    EntryRef, KeyRef, Keys, Keyspace, Mutate, Position, SystemTables, ValueRef, evict, tiering,
-};
+use pontoon_keyspace::{EntryRef, KeyRef, Keyspace, Position, ValueRef, evict, tiering};
 
 use super::acl::User;
 use super::batch::{Event, PendingBatch};
@@ -32,7 +29,6 @@ use super::settings::notify;
 use super::{Block, Blocking, CommandError, Settings, Tracking, UncommittedKeys};
 use crate::limits::{EFFECTS_LEN_MAX, EXPIRE_FIELDS_PER_LOOKUP_MAX};
 
-pub use self::access::DataAccess;
 pub(crate) use self::budget::payload_len;
 pub use super::watch::{State, Watches};
 
@@ -142,7 +138,7 @@ impl Audience {
 
 impl Ctx<'_> {
     /// Applies a mutation, which is the only way to change data. A failed mutation changes nothing.
-    pub(crate) fn mutate(&mut self, mutation: Mutation<'_>) -> Result<(), CommandError> {
+    pub fn mutate(&mut self, mutation: Mutation<'_>) -> Result<(), CommandError> {
         if self.standby {
             return Err(CommandError::READONLY);
         }
@@ -428,14 +424,14 @@ impl Ctx<'_> {
 
     /// Returns a key without recording an access, or `None` if it is missing or expired. Call
     /// [`Ctx::prepare`] or a lookup on the key first.
-    pub(crate) fn peek_entry(&self, db: u32, key: &[u8]) -> Option<EntryRef<'_>> {
+    pub fn peek_entry(&self, db: u32, key: &[u8]) -> Option<EntryRef<'_>> {
         let position = self.ks.position(db, self.ks.hash_of(db, key), key)?;
         let is_live = !self.has_expired(self.ks.key_at(db, position));
         is_live.then(|| self.ks.unpack(db, position))
     }
 
     /// Looks up a key for reading. Counts a hit or miss and records the access.
-    pub(crate) fn entry(&mut self, key: &[u8]) -> Option<EntryRef<'_>> {
+    pub fn entry(&mut self, key: &[u8]) -> Option<EntryRef<'_>> {
         let position = self.locate_for_read(key)?;
         Some(self.ks.unpack(self.db, position))
     }
@@ -454,7 +450,7 @@ impl Ctx<'_> {
     }
 
     /// Looks up a key for writing. Records the access, but counts no hit or miss.
-    pub(crate) fn entry_write(&mut self, key: &[u8]) -> Option<EntryRef<'_>> {
+    pub fn entry_write(&mut self, key: &[u8]) -> Option<EntryRef<'_>> {
         let position = self.locate(key)?;
         Some(self.ks.unpack(self.db, position))
     }

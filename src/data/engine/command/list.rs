@@ -8,7 +8,6 @@ mod read;
 mod tests;
 mod waiting;
 
-use pontoon_keyspace::Keys;
 use pontoon_keyspace::mutation::Mutation;
 use pontoon_resp::ReplyBuffer;
 

@@ -114,7 +114,6 @@ impl Host for Values<'_, '_> {
 
 #[cfg(test)]
 mod tests {
-    use pontoon_keyspace::Keys;
 
     use crate::command::settings::notify;
     use crate::command::testing::Shell;

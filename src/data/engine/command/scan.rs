@@ -7,10 +7,10 @@
 //! As in Redis, options are parsed only after the key is found, so scanning a missing key returns
 //! an empty result even if an option is invalid.
 
+use pontoon_keyspace::Keyspace;
 use pontoon_keyspace::mutation::version;
 use pontoon_keyspace::shard::Ownership;
 use pontoon_keyspace::types::hash_table::{CURSOR_STEP, position};
-use pontoon_keyspace::{Keyspace, SystemTables};
 use pontoon_resp::ReplyBuffer;
 use pontoon_resp::glob;
 

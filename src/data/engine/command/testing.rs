@@ -15,7 +15,7 @@ use rand::rngs::SmallRng;
 use pontoon_keyspace::mutation::codec::Reader;
 use pontoon_keyspace::mutation::{Mutation, version};
 use pontoon_keyspace::types::Seed;
-use pontoon_keyspace::{Effects, Keys, Keyspace, Mutate, new_keyspace};
+use pontoon_keyspace::{Effects, Keyspace};
 use pontoon_resp::{self as resp, Proto, ReplyBuffer, Value, parse_value};
 
 use super::batch::Event;
@@ -77,7 +77,7 @@ impl Shell {
     /// Like [`Shell::new`], at the given cluster version.
     pub fn at_version(version: u32) -> Shell {
         let keyspace = || {
-            let mut ks = new_keyspace(16, Seed::new(1, 2));
+            let mut ks = Keyspace::new(16, Seed::new(1, 2));
             ks.set_cluster_version(version);
             ks
         };

@@ -33,7 +33,7 @@ struct Pair {
 impl Pair {
     fn new() -> Pair {
         let keyspace = || {
-            let mut ks = pontoon_keyspace::new_keyspace(2, Seed::new(1, 2));
+            let mut ks = pontoon_keyspace::Keyspace::new(2, Seed::new(1, 2));
             ks.set_cluster_version(version::supported());
             ks
         };

@@ -1,7 +1,7 @@
 //! One database, as the search crate reads it. Reads have no side effects, and show expired keys.
 
 use pontoon_keyspace::types::Hash;
-use pontoon_keyspace::{Entry, KeyRef, Keys, Keyspace, indexing};
+use pontoon_keyspace::{Entry, KeyRef, Keyspace, indexing};
 use pontoon_module::ValueType;
 use pontoon_search::{Content, Document, HashFields, Scan, Source};
 

@@ -18,7 +18,7 @@ use bytes::Bytes;
 
 use pontoon_common::{fault_injection, memory};
 use pontoon_keyspace::indexing::{self, snapshots};
-use pontoon_keyspace::{Entry, KeyRef, Keys, evict};
+use pontoon_keyspace::{Entry, KeyRef, evict};
 use pontoon_module::{Error, ScratchCheck};
 use pontoon_resp::{Proto, ReplyBuffer};
 use pontoon_search::{

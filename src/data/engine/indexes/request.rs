@@ -4,12 +4,12 @@ use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 use std::time::Duration;
 
+use pontoon_keyspace::KeyRef;
 use pontoon_keyspace::evict::Policy;
 use pontoon_keyspace::hints::Hints;
 use pontoon_keyspace::indexing;
 use pontoon_keyspace::mutation::{Mutation, version};
 use pontoon_keyspace::system::Table;
-use pontoon_keyspace::{KeyRef, Keys, SystemTables};
 use pontoon_module::{Error, ScratchCheck};
 use pontoon_search::{
     Checkpoint, Cursors, Document, Host, Scan, Slots, Source, TIMED_OUT, Timer, Writer,

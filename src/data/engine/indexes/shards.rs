@@ -6,7 +6,7 @@
 use pontoon_keyspace::mutation::version;
 use pontoon_keyspace::shard::Ownership;
 use pontoon_keyspace::system::Table;
-use pontoon_keyspace::{Keyspace, SystemTables, indexing};
+use pontoon_keyspace::{Keyspace, indexing};
 use pontoon_module::Error;
 use pontoon_resp::slot;
 use pontoon_search::Slots;

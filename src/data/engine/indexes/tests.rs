@@ -41,7 +41,7 @@ impl Service {
 
     fn at_version(cluster_version: u32) -> Service {
         let clock = Manual::new(0, 1_000_000);
-        let keyspace = || pontoon_keyspace::new_keyspace(2, Seed::new(1, 2));
+        let keyspace = || pontoon_keyspace::Keyspace::new(2, Seed::new(1, 2));
         let engine = || {
             let clock = Clock::new(clock.clone());
             let engine = Engine::with_clock(keyspace(), Settings::default(), clock);

@@ -9,7 +9,7 @@ use std::thread::{self, Thread};
 use std::time::{Duration, Instant};
 
 use pontoon_common::{background, memory};
-use pontoon_keyspace::{Keys, indexing};
+use pontoon_keyspace::indexing;
 use pontoon_search::{Catalog, Linker, Loan};
 
 use super::database::{Copied, Database};

@@ -4,7 +4,6 @@
 //! A record is an entry of `Table::Source`, whose unknown entries every release ignores. It is
 //! written in the batch that deletes the user, so a standby has either both or neither.
 
-use pontoon_keyspace::SystemTables;
 use pontoon_keyspace::region::Pairing;
 use pontoon_keyspace::system::Table;
 

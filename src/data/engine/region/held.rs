@@ -10,7 +10,6 @@
 //! on.
 
 use pontoon_common::{fault_injection, memory};
-use pontoon_keyspace::SystemTables;
 use pontoon_keyspace::clock_offset::ClockOffset;
 use pontoon_keyspace::region::{Following, HeldBatch, Hold, Position};
 use pontoon_keyspace::system::Table;

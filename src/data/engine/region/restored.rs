@@ -11,7 +11,7 @@
 use pontoon_keyspace::mutation::Mutation;
 use pontoon_keyspace::region::{Following, NAME, Pairing, Position, Stage, unpair};
 use pontoon_keyspace::system::Table;
-use pontoon_keyspace::{Diverged, Effects, Keyspace, Mutate};
+use pontoon_keyspace::{Diverged, Effects, Keyspace};
 
 use super::roles;
 use crate::EngineState;

@@ -5,7 +5,6 @@
 //! with a batch that holds none of the old source's changes, so that the old source can follow it.
 
 use pontoon_common::fault_injection;
-use pontoon_keyspace::SystemTables;
 use pontoon_keyspace::mutation::{Mutation, version};
 use pontoon_keyspace::region::{Following, NAME, Pairing, Position, Stage};
 use pontoon_keyspace::system::Table;

@@ -4,7 +4,6 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use pontoon_keyspace::Keys;
 use pontoon_keyspace::mutation::{Mutation, version};
 use pontoon_keyspace::region::Position;
 use pontoon_keyspace::system::Table;
@@ -146,7 +145,7 @@ fn a_batch_that_leads_to_other_data_changes_nothing() {
         expire_at: 0,
     };
     let mut effects = pontoon_keyspace::Effects::default();
-    pontoon_keyspace::Mutate::mutate(&mut other.engine.lock().ks, &stray, &mut effects).unwrap();
+    other.engine.lock().ks.mutate(&stray, &mut effects).unwrap();
     other.set(b"key", b"1");
     other.commit();
 

@@ -5,7 +5,6 @@
 //! lengthen a TTL.
 
 use pontoon_common::fault_injection;
-use pontoon_keyspace::SystemTables;
 use pontoon_keyspace::clock_offset::ClockOffset;
 use pontoon_keyspace::region::{Following, STEPPED_BACK};
 use pontoon_keyspace::system::Table;

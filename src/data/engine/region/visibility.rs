@@ -16,7 +16,6 @@
 
 use std::collections::BTreeSet;
 
-use pontoon_keyspace::SystemTables;
 use pontoon_keyspace::locks::{Locks, Mode};
 use pontoon_keyspace::mutation::Mutation;
 use pontoon_keyspace::mutation::codec::Reader;

@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use parking_lot::{Mutex, MutexGuard};
 
 use pontoon_common::per_thread::PerThread;
-use pontoon_keyspace::{Keys, Position, evict};
+use pontoon_keyspace::{Position, evict};
 
 use crate::EngineState;
 use crate::lock_times::Holds;
@@ -140,9 +140,9 @@ impl Journals {
 
 #[cfg(test)]
 mod tests {
+    use pontoon_keyspace::Effects;
     use pontoon_keyspace::evict::Policy;
     use pontoon_keyspace::mutation::Mutation;
-    use pontoon_keyspace::{Effects, Mutate};
 
     use super::*;
     use crate::command::acl::Users;
@@ -153,7 +153,7 @@ mod tests {
         const MINUTE_MS: u64 = 60_000;
         let state = &mut placeholder(Users::default());
         state.settings.eviction.policy = Policy::AllKeysLfu;
-        state.ks = pontoon_keyspace::new_keyspace(1, state.ks.seed);
+        state.ks = pontoon_keyspace::Keyspace::new(1, state.ks.seed);
         let set = Mutation::StrSet {
             db: 0,
             key: b"hot",

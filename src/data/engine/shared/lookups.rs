@@ -6,7 +6,7 @@
 use pontoon_common::fault_injection;
 use pontoon_keyspace::clock_offset::ClockOffset;
 use pontoon_keyspace::hints;
-use pontoon_keyspace::{Entry, EntryRef, KeyRef, Keys, ValueRef, evict};
+use pontoon_keyspace::{Entry, EntryRef, KeyRef, ValueRef, evict};
 
 use super::journal::{Access, Journal};
 use super::{ELEMENTS_MAX, Read};

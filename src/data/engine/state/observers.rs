@@ -3,7 +3,6 @@
 //! Invariant: a change is reported before the engine's lock is released.
 
 use pontoon_common::memory;
-use pontoon_keyspace::SystemTables;
 use pontoon_keyspace::system::Table;
 
 use super::{EngineState, Role};

@@ -13,9 +13,9 @@ use tokio::time::sleep;
 
 use pontoon_common::background;
 use pontoon_common::memory::pressure;
+use pontoon_keyspace::KeyRef;
 use pontoon_keyspace::tiering::{self as tiers, ColdCursor, Cooling, ValueStore, sweep};
 use pontoon_keyspace::types::Small;
-use pontoon_keyspace::{KeyRef, Keys};
 
 use super::fetch::{Fetch, Owner};
 use super::{Forced, SLACK_SHARE, adopt, may_have_cold_keys};

@@ -10,9 +10,9 @@
 use smallvec::SmallVec;
 
 use pontoon_common::memory::{self, STEP, pressure};
+use pontoon_keyspace::Garbage;
 use pontoon_keyspace::tiering as tiers;
 use pontoon_keyspace::undo::retained::retained_bytes;
-use pontoon_keyspace::{Garbage, Keys};
 
 use super::requests::total_bytes;
 use super::{NamedKey, may_have_cold_keys, named_keys};

@@ -10,11 +10,11 @@ use std::collections::HashSet;
 use std::sync::Arc;
 
 use pontoon_common::memory;
+use pontoon_keyspace::KeyRef;
 use pontoon_keyspace::mutation::Mutation;
 use pontoon_keyspace::mutation::codec::Reader;
 use pontoon_keyspace::mutation::entry::{Entry, decode};
 use pontoon_keyspace::tiering::{self as tiers, ColdKey};
-use pontoon_keyspace::{KeyRef, Keys};
 
 use super::fetch::{Collected, Fetch, Owner};
 use super::loading::UNCHECKED_BYTES;

@@ -10,9 +10,9 @@
 use std::task::Waker;
 
 use pontoon_common::memory;
+use pontoon_keyspace::KeyRef;
 use pontoon_keyspace::mutation::codec::Reader;
 use pontoon_keyspace::tiering::{self as tiers, ColdKey, Cooling};
-use pontoon_keyspace::{KeyRef, Keys};
 
 use super::fetch::{Collected, Owner};
 use super::loading::UNCHECKED_BYTES;

@@ -7,7 +7,6 @@ use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering::SeqCst};
 use parking_lot::Mutex;
 
 use pontoon_common::write_batch::RowOp;
-use pontoon_keyspace::Keys;
 use pontoon_keyspace::evict::Policy;
 use pontoon_keyspace::tiering::{OnRow, ReadError, ValueStore};
 use pontoon_keyspace::types::Seed;
@@ -65,7 +64,7 @@ struct Primary {
 
 impl Primary {
     fn new(policy: Policy) -> Primary {
-        let new_keyspace = || pontoon_keyspace::new_keyspace(1, Seed::new(1, 2));
+        let new_keyspace = || pontoon_keyspace::Keyspace::new(1, Seed::new(1, 2));
         let mut primary = Primary {
             engine: Engine::new(new_keyspace(), Settings::default()),
             store: Arc::default(),

@@ -6,7 +6,7 @@ use std::task::{Wake, Waker};
 use pontoon_keyspace::evict::Policy;
 use pontoon_keyspace::locks::{KeySet, Mode};
 use pontoon_keyspace::types::Seed;
-use pontoon_keyspace::{Effects, Keys, Sequence, new_keyspace};
+use pontoon_keyspace::{Effects, Keyspace, Sequence};
 
 use super::parts::Part;
 use super::queue::{Admission, Claim, Purpose};
@@ -18,7 +18,7 @@ use crate::command::{Settings, handler_of, table};
 const DECIDER: u16 = 1;
 
 fn standby() -> EngineState {
-    let keyspace = || new_keyspace(1, Seed::new(1, 2));
+    let keyspace = || Keyspace::new(1, Seed::new(1, 2));
     let clock = pontoon_common::clock::Clock::system();
     let mut state = EngineState::new(keyspace(), Settings::default(), clock);
     state.reset(keyspace(), Sequence::default(), (0, 0));

@@ -14,7 +14,7 @@ use crate::evict::{self, Policy};
 use crate::mutation::{Mutation, version};
 use crate::testing::Rows;
 use crate::types::Seed;
-use crate::{DefragPass, Effects, KeyRef, Keys, Keyspace, Mutate, digest, new_keyspace};
+use crate::{DefragPass, Effects, KeyRef, Keyspace, digest};
 
 #[global_allocator]
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
@@ -118,7 +118,7 @@ impl Element<'_> {
 }
 
 fn empty() -> Keyspace {
-    let mut keyspace = new_keyspace(1, Seed::new(1, 2));
+    let mut keyspace = Keyspace::new(1, Seed::new(1, 2));
     keyspace.set_cluster_version(version::supported());
     keyspace
 }
@@ -217,7 +217,7 @@ fn counted_bytes_follow_allocated_bytes_for_every_type() {
 #[test]
 fn a_load_counts_no_more_than_the_data_did_before() {
     for shape in SHAPES {
-        let mut keyspace = new_keyspace(1, Seed::new(1, 2));
+        let mut keyspace = Keyspace::new(1, Seed::new(1, 2));
         let mut effects = Effects::default();
         for key in 0..40 {
             for number in 0..140 + 7 * usize::from(key) {
@@ -296,7 +296,7 @@ fn due_in(model: &Model, now_ms: u64) -> Vec<(u32, Vec<u8>)> {
 #[test]
 fn thousands_of_changing_keys_match_a_map() {
     let mut rng = SmallRng::seed_from_u64(1);
-    let mut keyspace = new_keyspace(1, Seed::new(1, 2));
+    let mut keyspace = Keyspace::new(1, Seed::new(1, 2));
     let mut model = Model::new();
     let mut rows = Rows::default();
     let mut pass = DefragPass::default();

@@ -12,7 +12,7 @@ use crate::mutation::{Mutation, version};
 use crate::system::Table;
 use crate::testing::{Rows, empty};
 use crate::types::List;
-use crate::{Effects, Keys, Keyspace, Mutate};
+use crate::{Effects, Keyspace};
 
 const KEY: &[u8] = b"k";
 

@@ -14,7 +14,7 @@ use super::Settings;
 use super::miniature::{Miniature, Shape};
 use super::usage::key_id;
 use crate::types::hash_table::position;
-use crate::{KeyRef, Keys, Keyspace};
+use crate::{KeyRef, Keyspace};
 
 /// Maximum number of keys in a simulated cache. When it is exceeded, the sampling rate is reduced
 /// by a quarter.

@@ -11,7 +11,7 @@ use std::collections::VecDeque;
 use smallvec::SmallVec;
 
 use super::s3fifo::S3Fifo;
-use crate::{Keys, Keyspace, Position};
+use crate::{Keyspace, Position};
 
 pub use super::s3fifo::Tuning;
 

@@ -6,9 +6,9 @@ use rand::SeedableRng;
 use rand::rngs::SmallRng;
 
 use super::*;
+use crate::Effects;
 use crate::mutation::Mutation;
 use crate::types::Seed;
-use crate::{Effects, Keys, Mutate, new_keyspace};
 
 const NOW: u64 = 1_000_000_000_000;
 
@@ -66,7 +66,7 @@ fn each_policy_has_its_order() {
             policy,
             ..Settings::default()
         };
-        let mut keyspace = new_keyspace(2, Seed::new(1, 2));
+        let mut keyspace = Keyspace::new(2, Seed::new(1, 2));
         for (key, db, idle, used, ttl) in keys {
             let access = if policy.is_lfu() {
                 initial_access(NOW, &settings) & !0xff | used
@@ -100,7 +100,7 @@ fn each_policy_has_its_order() {
 /// earlier samples; without it, about twenty of the 500 most recently used keys would be evicted.
 #[test]
 fn sampled_lru_evicts_idle_keys() {
-    let mut keyspace = new_keyspace(1, Seed::new(1, 2));
+    let mut keyspace = Keyspace::new(1, Seed::new(1, 2));
     for idle in 0..1000 {
         let access = lru_clock(NOW - 1000 * idle);
         put(&mut keyspace, 0, &idle.to_string(), 0, access);
@@ -114,7 +114,7 @@ fn sampled_lru_evicts_idle_keys() {
 
 #[test]
 fn a_key_used_after_entering_the_pool_is_spared() {
-    let mut keyspace = new_keyspace(1, Seed::new(1, 2));
+    let mut keyspace = Keyspace::new(1, Seed::new(1, 2));
     for (key, idle) in [("a", 30), ("b", 20), ("c", 10)] {
         put(&mut keyspace, 0, key, 0, lru_clock(NOW - 1000 * idle));
     }
@@ -127,7 +127,7 @@ fn a_key_used_after_entering_the_pool_is_spared() {
 /// A key that expires much later than the rest must not be chosen more often because of that gap.
 #[test]
 fn a_distant_expiry_time_does_not_bias_sampling() {
-    let mut keyspace = new_keyspace(1, Seed::new(1, 2));
+    let mut keyspace = Keyspace::new(1, Seed::new(1, 2));
     for i in 0..4000 {
         put(&mut keyspace, 0, &format!("stays:{i}"), 0, 0);
     }

@@ -11,7 +11,7 @@ use super::hints::Journal;
 use super::s3fifo::{self, S3Fifo};
 use super::{Policy, Ranking, Settings};
 use crate::mutation::Mutation;
-use crate::{Diverged, Effects, Keys, Keyspace, Position, tiering};
+use crate::{Diverged, Effects, Keyspace, Position, tiering};
 
 /// Maps each S3-FIFO policy name to the LFU [`Policy`] that evicts from the same keys.
 const S3FIFO_POLICIES: [(&str, Policy); 2] = [

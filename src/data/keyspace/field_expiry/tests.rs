@@ -1,7 +1,6 @@
 //! Tests of hash field expiry times under every mutation that moves, replaces or deletes a hash.
 
 use super::*;
-use crate::Mutate;
 use crate::digest;
 use crate::testing::{Rows, empty, lists_expiring_hashes};
 

@@ -14,7 +14,7 @@ use pontoon_common::{fault_injection, memory};
 use super::{covers, database_in};
 use crate::types::Small;
 use crate::value::Entry;
-use crate::{KeyRef, Keys, Keyspace};
+use crate::{KeyRef, Keyspace};
 
 /// The memory of a key's entry in a snapshot, without the copy.
 const ENTRY_BYTES: usize = 64;

@@ -2,7 +2,6 @@
 
 use super::*;
 use crate::types::Seed;
-use crate::{Mutate, SystemTables};
 
 const END: LogId = LogId { term: 2, index: 50 };
 
@@ -21,7 +20,7 @@ fn rules(users: &[(&str, &str)], settings: &[(&str, &str)]) -> Rules {
 
 /// Returns a keyspace with the given users and settings, and one key in database `db`.
 fn keyspace_with(rules: &Rules, db: u32) -> Keyspace {
-    let mut keyspace = crate::new_keyspace(16, Seed::default());
+    let mut keyspace = crate::Keyspace::new(16, Seed::default());
     let mut effects = Effects::default();
     rules.write(&mut keyspace, &mut effects).unwrap();
     let set = Mutation::StrSet {

@@ -15,7 +15,7 @@ use crate::compact::record::Record;
 use crate::compact::slab::Item;
 use crate::mutation::Mutation;
 use crate::types::Small;
-use crate::{Diverged, Effects, KeyRef, Keys, Keyspace, indexing, rows};
+use crate::{Diverged, Effects, KeyRef, Keyspace, indexing, rows};
 
 /// Completes the rows of the current batch, and returns its tick. Call it once for each batch.
 #[inline]

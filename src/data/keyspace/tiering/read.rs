@@ -22,7 +22,7 @@ use crate::load::{add_element_row, empty_value, finish_value};
 use crate::rows::{self, Kind};
 use crate::types::{Limits, Small, Str};
 use crate::value::{Entry, EntryRef, Value};
-use crate::{KeyRef, Keys, Keyspace, digest, indexing};
+use crate::{KeyRef, Keyspace, digest, indexing};
 
 /// How often a lookup tries to read a value before the node stops.
 const ATTEMPTS: usize = 3;
@@ -65,7 +65,7 @@ impl<'a> ColdRef<'a> {
         }
     }
 
-    /// Reads the value into a copy that is kept as [`Keys::unpack`] describes.
+    /// Reads the value into a copy that is kept as [`Keyspace::unpack`] describes.
     pub(crate) fn entry(self) -> EntryRef<'a> {
         self.keyspace.unpack(self.db, self.handle)
     }

@@ -14,7 +14,7 @@ use crate::system::Table;
 use crate::testing::{DurableRows, empty};
 use crate::tests::{counts_generations, random_mutation};
 use crate::value::ValueRef;
-use crate::{Effects, Mutate, rows};
+use crate::{Effects, rows};
 
 const BECOME_TIERED: Mutation<'static> = Mutation::SystemPut {
     table: Table::Storage as u8,

@@ -12,7 +12,6 @@ use anyhow::bail;
 use pontoon_backup::rules::Installed;
 use pontoon_config as config;
 use pontoon_engine::{EngineState, indexes, tiering};
-use pontoon_keyspace::Keys;
 
 const MIB: u64 = 1 << 20;
 /// The percentage by which a full cache may exceed `maxmemory` because of a transaction or an

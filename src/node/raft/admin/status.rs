@@ -6,7 +6,6 @@ use std::collections::BTreeSet;
 
 use pontoon_common::disk_space::Space;
 use pontoon_engine::{EngineState, Role, indexes, tiering};
-use pontoon_keyspace::SystemTables;
 use pontoon_keyspace::evict::Policy;
 use pontoon_keyspace::mutation::version;
 use pontoon_keyspace::shard::visible_keys;

@@ -64,7 +64,7 @@ pub(super) fn replay(
     purpose: Purpose<'_>,
 ) -> anyhow::Result<(wal::Id, Installed)> {
     let store = Arc::new(store);
-    let empty = pontoon_keyspace::new_keyspace(databases, Seed::default());
+    let empty = pontoon_keyspace::Keyspace::new(databases, Seed::default());
     let engine = Engine::new(empty, Settings::default());
     tiering::options_mut(&mut engine.lock()).is_replaying = true;
     let options = OpenOptions {

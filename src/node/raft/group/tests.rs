@@ -18,11 +18,10 @@ mod stalls;
 use pontoon_common::data_dir::claim;
 use pontoon_engine::Outcome;
 use pontoon_engine::command::Settings;
-use pontoon_engine::command::ctx::DataAccess;
+use pontoon_keyspace::evict;
 use pontoon_keyspace::mutation::{Mutation, version};
 use pontoon_keyspace::system::Table;
 use pontoon_keyspace::types::Seed;
-use pontoon_keyspace::{Keys, SystemTables, evict};
 use pontoon_net::tls::ca::Authority;
 use pontoon_net::tls::files::Pair;
 use pontoon_net::tls::peer::{Credentials, Files};
@@ -127,7 +126,7 @@ async fn start_with_timeout(
     let credentials = Credentials::open(cluster, files).unwrap();
 
     let engine = Engine::new(
-        pontoon_keyspace::new_keyspace(16, Seed::default()),
+        pontoon_keyspace::Keyspace::new(16, Seed::default()),
         Settings::default(),
     );
     let log = Log::open(dir.join("log"), log_options).unwrap();
@@ -909,7 +908,7 @@ fn the_version_rises_once_all_members_support_it_and_older_builds_refuse_it() {
     let options = store::Options::new(dir.path().join("store"));
     let (store, position) = Store::open(options, Box::new(|e| panic!("{e}"))).unwrap();
     let engine = Engine::new(
-        pontoon_keyspace::new_keyspace(16, Seed::default()),
+        pontoon_keyspace::Keyspace::new(16, Seed::default()),
         Settings::default(),
     );
     let store = Arc::new(store);

@@ -11,7 +11,6 @@ use pontoon_engine::command::help;
 use pontoon_engine::command::table::{self, Categories};
 use pontoon_engine::command::{Args, CommandError, args, quoted};
 use pontoon_engine::region::deleted_users;
-use pontoon_keyspace::SystemTables;
 use pontoon_keyspace::mutation::Mutation;
 use pontoon_keyspace::mutation::version::ASYNC_WRITES;
 use pontoon_keyspace::system::Table;

@@ -8,7 +8,6 @@ use std::ops::RangeInclusive;
 use pontoon_engine::command::args::int;
 use pontoon_engine::command::help;
 use pontoon_engine::command::{Args, CommandError, quoted};
-use pontoon_keyspace::Keys;
 use pontoon_keyspace::shard::is_hidden;
 use pontoon_resp::ReplyBuffer;
 use pontoon_resp::slot;

@@ -18,11 +18,9 @@ use std::collections::BTreeMap;
 use std::sync::atomic::Ordering::Relaxed;
 
 use pontoon_common::rlimit::client_files;
-use pontoon_engine::command::ctx::DataAccess;
 use pontoon_engine::command::help;
 use pontoon_engine::command::{Args, CommandError, quoted};
 use pontoon_engine::{EngineState, evictor, tiering};
-use pontoon_keyspace::SystemTables;
 use pontoon_keyspace::evict;
 use pontoon_keyspace::indexing;
 use pontoon_keyspace::mutation::Mutation;

@@ -12,16 +12,14 @@ use sha2::{Digest, Sha256};
 use pontoon_common::limits::OPERATOR_REPLY_LEN_MAX;
 use pontoon_engine::EngineState;
 use pontoon_engine::command::args::{self, is};
-use pontoon_engine::command::ctx::DataAccess;
 use pontoon_engine::command::hash::LiveHash;
 use pontoon_engine::command::help;
 use pontoon_engine::command::table::Spec;
 use pontoon_engine::command::{Args, CommandError};
-use pontoon_keyspace::Keys;
 use pontoon_keyspace::mutation::Mutation;
 use pontoon_keyspace::shard::Ownership;
 use pontoon_keyspace::system::Table;
-use pontoon_keyspace::{EntryRef, SystemTables, ValueRef, evict};
+use pontoon_keyspace::{EntryRef, ValueRef, evict};
 use pontoon_resp::ReplyBuffer;
 use pontoon_resp::number;
 

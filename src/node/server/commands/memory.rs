@@ -4,7 +4,6 @@
 use pontoon_common::limits::MEMORY_BASE;
 use pontoon_engine::command::help;
 use pontoon_engine::command::{Args, CommandError};
-use pontoon_keyspace::Keys;
 use pontoon_resp::ReplyBuffer;
 
 use super::info::{Memory, human};

@@ -19,7 +19,6 @@ use tokio::time::timeout;
 use pontoon_common::limits::BATCH_LEN_MAX;
 use pontoon_engine::command::args as arg;
 use pontoon_engine::command::blocking::{self, BlockedReply, Ran, ReplySlot};
-use pontoon_engine::command::ctx::DataAccess;
 use pontoon_engine::command::hash::LiveHash;
 use pontoon_engine::command::settings::notify;
 use pontoon_engine::command::{Args, CommandError, Cursor};

@@ -12,13 +12,12 @@ use pontoon_common::limits::SCRIPT_CODE_MAX;
 use pontoon_common::memory;
 use pontoon_engine::EngineState;
 use pontoon_engine::command::args::{int, is};
-use pontoon_engine::command::ctx::DataAccess;
 use pontoon_engine::command::help;
 use pontoon_engine::command::table::Flags;
 use pontoon_engine::command::{Args, CommandError};
+use pontoon_keyspace::System;
 use pontoon_keyspace::mutation::Mutation;
 use pontoon_keyspace::system::Table;
-use pontoon_keyspace::{System, SystemTables};
 use pontoon_resp::ReplyBuffer;
 use pontoon_script::sha1_hex;
 

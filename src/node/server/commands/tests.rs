@@ -7,11 +7,11 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use pontoon_engine::command::{handler_of, table};
 use pontoon_engine::indexes;
+use pontoon_keyspace::Effects;
 use pontoon_keyspace::evict::Policy;
 use pontoon_keyspace::mutation::Mutation;
 use pontoon_keyspace::system::Table;
 use pontoon_keyspace::types::Seed;
-use pontoon_keyspace::{Effects, Mutate, SystemTables};
 
 use crate::limits::CLIENT_NAME_LEN_MAX;
 use crate::testing::{Shell, server};
@@ -184,7 +184,7 @@ fn selecting_an_unknown_database_while_loading_replies_loading() {
 
 #[test]
 fn a_login_with_a_removed_password_is_revoked_after_loading() {
-    let mut loaded = pontoon_keyspace::new_keyspace(16, Seed::new(1, 2));
+    let mut loaded = pontoon_keyspace::Keyspace::new(16, Seed::new(1, 2));
     for was_removed in [false, true] {
         let server = server(|o| o.password = b"old".to_vec());
         let mut early = Shell::of(&server);
@@ -212,7 +212,7 @@ fn a_login_with_a_removed_password_is_revoked_after_loading() {
         assert_eq!(early.session.client.killed(), was_removed);
         assert!(!admin.session.client.killed());
 
-        loaded = pontoon_keyspace::new_keyspace(16, Seed::new(1, 2));
+        loaded = pontoon_keyspace::Keyspace::new(16, Seed::new(1, 2));
         let core = server.engine.lock();
         let users = Mutation::SystemPut {
             table: Table::Users as u8,

@@ -7,7 +7,6 @@ use std::sync::Arc;
 use pontoon_common::disk_space::Space;
 use pontoon_common::memory::pressure;
 use pontoon_engine::command::blocking::ReplySlot;
-use pontoon_engine::command::ctx::DataAccess;
 use pontoon_engine::command::table::Spec;
 use pontoon_engine::command::{Args, CommandError};
 use pontoon_engine::{EngineState, Role, durability};

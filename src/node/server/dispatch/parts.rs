@@ -17,7 +17,6 @@ use pontoon_engine::transactions::parts::{self, Part};
 use pontoon_engine::transactions::queue::Purpose;
 use pontoon_engine::transactions::{self, LOCKED, LOST, Receipt};
 use pontoon_engine::{EngineState, Role, clock};
-use pontoon_keyspace::SystemTables;
 use pontoon_keyspace::locks::KeySet;
 use pontoon_keyspace::mutation::version;
 use pontoon_keyspace::shard::{Ownership, Phase};

@@ -16,7 +16,6 @@ use pontoon_engine::command::table::{Properties, Spec};
 use pontoon_engine::region::{self, Role};
 use pontoon_engine::transactions::SKEW_MAX_MS;
 use pontoon_engine::{Engine, EngineState, durability};
-use pontoon_keyspace::SystemTables;
 use pontoon_keyspace::region::Pairing;
 use pontoon_keyspace::system::Table;
 use pontoon_net::region_link::NOT_DELIVERED;

@@ -14,7 +14,6 @@ use anyhow::{Context, anyhow, ensure};
 
 use pontoon_disk_key::{TempFile, key_for};
 use pontoon_engine::command::batch::Savepoint;
-use pontoon_engine::command::ctx::DataAccess;
 use pontoon_engine::command::generic;
 use pontoon_engine::{EngineState, Guard, command_log};
 use pontoon_keyspace::clock_offset::ClockOffset;

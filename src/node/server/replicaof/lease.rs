@@ -13,11 +13,10 @@ use std::time::Duration;
 
 use pontoon_engine::EngineState;
 use pontoon_engine::command::args::is;
-use pontoon_engine::command::ctx::DataAccess;
 use pontoon_engine::command::{Args, CommandError};
+use pontoon_keyspace::IMPORT_LEASE;
 use pontoon_keyspace::mutation::Mutation;
 use pontoon_keyspace::system::Table;
-use pontoon_keyspace::{IMPORT_LEASE, SystemTables};
 use pontoon_psync::import_lease::{BUSY, LEASE_TTL};
 use pontoon_resp::number::parse_u64;
 

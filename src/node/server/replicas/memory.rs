@@ -9,7 +9,7 @@ use pontoon_keyspace::clock_offset::ClockOffset;
 use pontoon_keyspace::rdb::file::Usage;
 use pontoon_keyspace::rdb::target::{Features, Loader, Target};
 use pontoon_keyspace::system::Table;
-use pontoon_keyspace::{Keys, SystemTables, evict, indexing, rdb};
+use pontoon_keyspace::{evict, indexing, rdb};
 
 use super::{dump, modules};
 

@@ -221,7 +221,7 @@ impl Primary {
         let core = self.server.engine.lock();
         let mut keys = Keys::new();
         for db in 0..core.ks.databases() {
-            for entry in pontoon_keyspace::Keys::keys(&core.ks, db).map(|key| key.to_entry()) {
+            for entry in core.ks.keys(db).map(|key| key.to_entry()) {
                 let value = (entry.expire_at, entry.value.view().fingerprint());
                 keys.insert((db, entry.key.as_bytes().to_vec()), value);
             }

@@ -13,8 +13,8 @@ use bytes::Bytes;
 use pontoon_common::limits::SCRIPT_MEMORY_MAX;
 use pontoon_common::memory::{STEP, pressure};
 use pontoon_engine::command::CommandError;
+use pontoon_keyspace::System;
 use pontoon_keyspace::system::Table;
-use pontoon_keyspace::{System, SystemTables};
 use pontoon_resp as resp;
 use pontoon_script::{
     BAD_NAME, Registered, Script, ScriptFlags, Vm, collect_garbage, compiled_bytes, is_name,

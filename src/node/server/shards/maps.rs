@@ -18,7 +18,6 @@ use tokio::time::{Instant, sleep, timeout};
 use pontoon_common::fault_injection;
 use pontoon_engine::command::CommandError;
 use pontoon_engine::{Engine, EngineState, Guard, durability, region, shard, transactions};
-use pontoon_keyspace::SystemTables;
 use pontoon_keyspace::mutation::version;
 use pontoon_keyspace::shard::{FIRST_EPOCH, Hidden, Ownership, Phase, SlotMap};
 use pontoon_net::shard_requests::ShardRequest;

@@ -37,7 +37,6 @@ use pontoon_engine::command::CommandError;
 use pontoon_engine::lock_times::{self, Cause};
 use pontoon_engine::slices::Pacer;
 use pontoon_engine::{durability, shard};
-use pontoon_keyspace::SystemTables;
 use pontoon_keyspace::shard::{Hidden, Move, Ownership, Phase, SlotMap};
 use pontoon_net::shard_status::Moving;
 

@@ -16,14 +16,13 @@ use futures_util::future::join_all;
 use tokio::sync::Mutex;
 
 use pontoon_engine::command::args::is;
-use pontoon_engine::command::ctx::DataAccess;
 use pontoon_engine::command::table::{Properties, Spec};
 use pontoon_engine::command::{Args, CommandError, blocking};
 use pontoon_engine::{EngineState, durability, tiering};
+use pontoon_keyspace::indexing;
 use pontoon_keyspace::mutation::{Mutation, version};
 use pontoon_keyspace::shard::Ownership;
 use pontoon_keyspace::system::Table;
-use pontoon_keyspace::{SystemTables, indexing};
 use pontoon_net::shard_requests::ShardRequest;
 use pontoon_resp::{ReplyBuffer, Value};
 

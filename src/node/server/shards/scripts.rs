@@ -21,7 +21,6 @@ use pontoon_engine::EngineState;
 use pontoon_engine::command::Args;
 use pontoon_engine::command::args::is;
 use pontoon_engine::command::table::{self, Control, Flags, Properties, Spec};
-use pontoon_keyspace::SystemTables;
 use pontoon_keyspace::system::Table;
 use pontoon_net::shard_directory::SHARDS_MAX;
 use pontoon_net::shard_requests::ShardRequest;

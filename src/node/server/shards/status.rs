@@ -8,7 +8,6 @@ use pontoon_engine::{EngineState, indexes, tiering};
 use pontoon_keyspace::mutation::version;
 use pontoon_keyspace::region::Pairing;
 use pontoon_keyspace::shard::{self, Ownership, SlotMap};
-use pontoon_keyspace::{Keys, SystemTables};
 use pontoon_net::shard_status::{MapSummary, Standby, Status};
 use pontoon_resp::slot;
 

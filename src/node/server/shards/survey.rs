@@ -13,7 +13,6 @@ use pontoon_engine::command::table::{self, Control, Flags, Routing, Spec, key};
 use pontoon_engine::command::{Args, CommandError};
 use pontoon_engine::shard::OTHER_DATABASE;
 use pontoon_engine::{EngineState, borrow, indexes};
-use pontoon_keyspace::SystemTables;
 use pontoon_keyspace::mutation::version;
 use pontoon_net::shard_status::Survey;
 use pontoon_resp::slot;

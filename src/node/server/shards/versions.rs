@@ -11,7 +11,6 @@ use anyhow::Context;
 use futures_util::future::try_join_all;
 
 use pontoon_engine::shard;
-use pontoon_keyspace::SystemTables;
 use pontoon_keyspace::shard::Ownership;
 
 use super::Shards;

@@ -96,10 +96,10 @@ impl TestNode {
         let clients = Clients::new(view.node_id.max(1));
         let seed = Seed::new(1, 2);
         let engine = Engine::new(
-            pontoon_keyspace::new_keyspace(16, seed),
+            pontoon_keyspace::Keyspace::new(16, seed),
             Settings::default(),
         );
-        let empty = pontoon_keyspace::new_keyspace(16, seed);
+        let empty = pontoon_keyspace::Keyspace::new(16, seed);
         engine.lock().reset(empty, Default::default(), (0, 0));
 
         let lease = Arc::new(AtomicBool::new(true));

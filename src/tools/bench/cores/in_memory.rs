@@ -48,7 +48,10 @@ impl InMemory {
             maxmemory: pontoon_config::maxmemory(memory_mib, pontoon_config::MAXMEMORY_PERCENT),
             ..Settings::default()
         };
-        let engine = Engine::new(pontoon_keyspace::new_keyspace(1, Seed::default()), settings);
+        let engine = Engine::new(
+            pontoon_keyspace::Keyspace::new(1, Seed::default()),
+            settings,
+        );
         let (view_sender, view) = watch::channel(ClusterView::default());
         let options = Options {
             password: Vec::new(),

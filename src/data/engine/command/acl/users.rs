@@ -5,7 +5,6 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use pontoon_keyspace::SystemTables;
 use pontoon_keyspace::system::{System, Table};
 
 use super::user::{Operator, User};

@@ -13,8 +13,6 @@ use std::ops::ControlFlow::{self, Break, Continue};
 
 use hashbrown::HashMap;
 
-use pontoon_keyspace::Keys;
-
 use super::demand::{Demand, Layout, UNLIMITED, kind_of};
 use super::{Block, Blocking, Kind, ReadyKey, Waiter};
 use crate::EngineState;

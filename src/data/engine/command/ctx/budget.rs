@@ -13,7 +13,7 @@ use rand::Rng;
 use pontoon_common::memory::{self, STEP};
 use pontoon_keyspace::mutation::Mutation;
 use pontoon_keyspace::types::Str;
-use pontoon_keyspace::{EntryRef, KeyRef, Keys, tiering};
+use pontoon_keyspace::{EntryRef, KeyRef, tiering};
 
 use super::Ctx;
 use crate::command::CommandError;

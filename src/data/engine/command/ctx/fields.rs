@@ -7,7 +7,6 @@
 //! - An expired field is deleted before it is written again, so a Redis replica never applies a
 //!   write to the expired value.
 
-use pontoon_keyspace::Keys;
 use pontoon_keyspace::locks::Locks;
 use pontoon_keyspace::mutation::Mutation;
 use pontoon_keyspace::types::Hash;

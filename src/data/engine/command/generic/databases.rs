@@ -1,6 +1,5 @@
 //! DBSIZE, FLUSHDB, FLUSHALL, SWAPDB.
 
-use pontoon_keyspace::Keys;
 use pontoon_keyspace::mutation::Mutation;
 use pontoon_keyspace::shard::Hidden;
 use pontoon_resp::ReplyBuffer;

@@ -4,7 +4,6 @@
 //! As in Redis and Valkey, RESTORE also restores hash fields that are past their expiry time;
 //! normal expiry then deletes them.
 
-use pontoon_keyspace::Keys;
 use pontoon_keyspace::clock_offset::ClockOffset;
 use pontoon_keyspace::mutation::{Mutation, version};
 use pontoon_keyspace::rdb::{self, ValueRef, kind, payload, target};

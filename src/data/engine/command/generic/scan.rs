@@ -1,7 +1,6 @@
 //! KEYS, SCAN and RANDOMKEY: commands that search a whole database.
 
 use pontoon_keyspace::KeyRef;
-use pontoon_keyspace::Keys;
 use pontoon_keyspace::shard::is_hidden;
 use pontoon_keyspace::types::Small;
 use pontoon_resp::ReplyBuffer;

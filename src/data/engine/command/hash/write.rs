@@ -1,6 +1,5 @@
 //! Hash commands that change fields.
 
-use pontoon_keyspace::Keys;
 use pontoon_keyspace::mutation::Mutation;
 use pontoon_resp::ReplyBuffer;
 use pontoon_resp::number::{self, LongDouble};

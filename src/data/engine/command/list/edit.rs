@@ -1,6 +1,5 @@
 //! LINSERT, LREM, LSET, LTRIM.
 
-use pontoon_keyspace::SystemTables;
 use pontoon_keyspace::mutation::{Mutation, version};
 use pontoon_keyspace::types::List;
 use pontoon_resp::ReplyBuffer;

@@ -2,7 +2,6 @@
 
 use expect_test::{Expect, expect};
 
-use pontoon_keyspace::Keys;
 use pontoon_keyspace::mutation::Mutation;
 
 use crate::command::settings::notify;

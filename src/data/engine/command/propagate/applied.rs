@@ -7,12 +7,12 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 
+use pontoon_keyspace::Keyspace;
 use pontoon_keyspace::clock_offset::ClockOffset;
 use pontoon_keyspace::mutation::Mutation;
 use pontoon_keyspace::mutation::codec::Reader;
 use pontoon_keyspace::rdb::{self, payload};
 use pontoon_keyspace::transactions::qualified_keys_of;
-use pontoon_keyspace::{Keys, Keyspace};
 
 use super::{Op, changes, command, number};
 

@@ -8,7 +8,7 @@ use rand::seq::IndexedRandom;
 use rand::{Rng, SeedableRng};
 
 use pontoon_json::{Node, Path, View};
-use pontoon_keyspace::{KeyRef, Keys};
+use pontoon_keyspace::KeyRef;
 
 use super::*;
 

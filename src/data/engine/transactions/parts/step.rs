@@ -7,7 +7,6 @@
 //! keys locked can therefore wait, and run again.
 
 use pontoon_common::{fault_injection, memory};
-use pontoon_keyspace::Keys;
 use pontoon_keyspace::clock_offset::ClockOffset;
 use pontoon_keyspace::locks::{KeySet, Locks, Mode, PART_BYTES_MAX};
 use pontoon_keyspace::mutation::Mutation;

@@ -7,7 +7,7 @@ use rand::{Rng, SeedableRng};
 use super::{Element, SHAPES, Shape, allocated, apply, empty};
 use crate::mutation::Mutation;
 use crate::undo::retained::{free_temporaries, retained_bytes};
-use crate::{Effects, Keys, Keyspace, Mutate, lazyfree};
+use crate::{Effects, Keyspace, lazyfree};
 
 const KEYS: [&[u8]; 3] = [b"a", b"b", b"c"];
 /// The largest value that a transaction creates.

@@ -10,7 +10,7 @@ use crate::evict::hints::{self, Cursor};
 use crate::evict::*;
 use crate::mutation::Mutation;
 use crate::types::Seed;
-use crate::{Effects, Keys, Mutate, new_keyspace};
+use crate::{Effects, Keyspace};
 
 const MIB: u64 = 1 << 20;
 const RANKED_POLICIES: [&str; 3] = ["allkeys-lru", "allkeys-lfu", "allkeys-s3fifo"];
@@ -29,7 +29,7 @@ struct Cache {
 impl Cache {
     fn new(policy: &str, maxmemory: u64) -> Cache {
         let mut cache = Cache {
-            keyspace: new_keyspace(2, Seed::new(1, 2)),
+            keyspace: Keyspace::new(2, Seed::new(1, 2)),
             standby: None,
             settings: Settings::default(),
             maxmemory,
@@ -130,7 +130,7 @@ impl Cache {
     /// Creates a standby as it would be after a restart: it has all keys, but no record of how
     /// recently or how often they were used.
     fn start_standby(&mut self) {
-        let mut keyspace = new_keyspace(2, self.keyspace.seed);
+        let mut keyspace = Keyspace::new(2, self.keyspace.seed);
         for key in self.keyspace.keys(1) {
             let set = Mutation::StrSet {
                 db: 1,

@@ -10,10 +10,9 @@ use anyhow::{Context, anyhow, bail};
 
 use pontoon_engine::EngineState;
 use pontoon_engine::command::CommandError;
-use pontoon_engine::command::ctx::DataAccess;
+use pontoon_keyspace::indexing;
 use pontoon_keyspace::mutation::Mutation;
 use pontoon_keyspace::system::Table;
-use pontoon_keyspace::{SystemTables, indexing};
 use pontoon_settings::Kind;
 
 use super::live::{ReadContext, Row, WriteContext, fixed, row, yes_no};

@@ -11,7 +11,6 @@ use parking_lot::Mutex;
 use pontoon_common::background;
 use pontoon_engine::EngineState;
 use pontoon_engine::command::{Args, CommandError};
-use pontoon_keyspace::SystemTables;
 use pontoon_keyspace::system::Table;
 use pontoon_login::console_cas::CLIENT_CRL;
 use pontoon_login::revocation_lists::{self, InvalidChange, REMOVE};

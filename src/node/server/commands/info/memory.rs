@@ -5,7 +5,6 @@ use pontoon_common::limits::MEMORY_BASE;
 use pontoon_common::memory::{pressure, sockets};
 use pontoon_engine::EngineState;
 use pontoon_engine::command::tracking;
-use pontoon_keyspace::SystemTables;
 use pontoon_keyspace::evict;
 use pontoon_keyspace::system::Table;
 

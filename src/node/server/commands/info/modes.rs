@@ -6,7 +6,6 @@
 
 use crate::dispatch::Exec;
 use crate::replicaof::{Unapplied, lease::Lease};
-use pontoon_keyspace::Keys;
 
 use super::field;
 

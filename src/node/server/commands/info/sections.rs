@@ -8,7 +8,6 @@ use hdrhistogram::Histogram;
 use pontoon_engine::Role;
 use pontoon_engine::clock::{self, ClusterClock};
 use pontoon_engine::command::table;
-use pontoon_keyspace::Keys;
 use pontoon_keyspace::clock_offset::ClockOffset;
 use pontoon_keyspace::evict;
 use pontoon_keyspace::shard::{self, Ownership};

@@ -18,7 +18,7 @@ use pontoon_keyspace::mutation::codec::{Reader, Writer, get_bytes, put_bytes};
 use pontoon_keyspace::mutation::{Entry, Mutation, entry};
 use pontoon_keyspace::shard::SlotMap;
 use pontoon_keyspace::system::Table;
-use pontoon_keyspace::{Keys, tiering};
+use pontoon_keyspace::tiering;
 use pontoon_resp::slot;
 
 use crate::Server;

@@ -9,14 +9,12 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use pontoon_common::fault_injection;
 use pontoon_engine::command::CommandError;
-use pontoon_engine::command::ctx::DataAccess;
 use pontoon_engine::{EngineState, clock, shard};
 use pontoon_keyspace::clock_offset::ClockOffset;
 use pontoon_keyspace::mutation::Mutation;
 use pontoon_keyspace::mutation::codec::{Reader, get_bytes, get_u64};
 use pontoon_keyspace::shard::{Hidden, Ownership, Phase, fingerprint};
 use pontoon_keyspace::system::Table;
-use pontoon_keyspace::{Keys, SystemTables};
 use pontoon_net::shard_requests::{Request, ShardRequest};
 use pontoon_resp::{ReplyBuffer, slot};
 

@@ -12,7 +12,6 @@ use pontoon_engine::lock_times::{self, Cause};
 use pontoon_engine::shard::scan_databases;
 use pontoon_engine::slices::{Pacer, Slice};
 use pontoon_engine::{Engine, EngineState, tiering};
-use pontoon_keyspace::Keys;
 use pontoon_keyspace::shard::{self, Move, Ownership, SlotMap};
 use pontoon_net::shard_status::{FILL_PERCENT_MAX, Size, Sizes, Status, Usage};
 use pontoon_resp::slot;

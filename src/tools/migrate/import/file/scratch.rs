@@ -23,12 +23,12 @@ use pontoon_engine::command::table::{self, Spec};
 use pontoon_engine::command::{
     Args, Blocking, Ctx, PendingBatch, Settings, Tracking, UncommittedKeys, generic, handler_of,
 };
+use pontoon_keyspace::KeyRef;
 use pontoon_keyspace::mutation::{Mutation, version};
 use pontoon_keyspace::rdb::file::Key;
 use pontoon_keyspace::system::Table;
 use pontoon_keyspace::types::Seed;
-use pontoon_keyspace::{Effects, Keyspace, Mutate};
-use pontoon_keyspace::{KeyRef, Keys};
+use pontoon_keyspace::{Effects, Keyspace};
 use pontoon_resp::number::parse_u64;
 use pontoon_resp::{Proto, ReplyBuffer};
 use pontoon_script::{Ended, Host, Run, Script, Vm, sha1_hex};
@@ -147,8 +147,7 @@ pub(crate) struct Scratch {
 
 impl Scratch {
     pub(crate) fn new(now: u64) -> anyhow::Result<Scratch> {
-        let mut keyspace =
-            pontoon_keyspace::new_keyspace(1, Seed::new(rand::random(), rand::random()));
+        let mut keyspace = Keyspace::new(1, Seed::new(rand::random(), rand::random()));
         keyspace.set_cluster_version(version::supported());
 
         let count = DATABASES_MAX.to_string();

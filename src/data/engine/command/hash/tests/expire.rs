@@ -3,7 +3,6 @@
 use crate::command::settings::notify;
 use crate::command::testing::Shell;
 use crate::limits::EXPIRE_FIELDS_PER_LOOKUP_MAX;
-use pontoon_keyspace::Keys;
 
 /// Returns a shell whose hash `h` has the live fields `live` and `later`, and `due` expired fields
 /// named `f0`, `f1` and so on.
