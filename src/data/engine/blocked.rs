@@ -14,7 +14,7 @@ use smallvec::SmallVec;
 
 use pontoon_common::limits::BATCH_LEN_MAX;
 use pontoon_common::memory::pressure;
-use pontoon_keyspace::EntryRef;
+use pontoon_keyspace::Entry;
 use pontoon_keyspace::locks::Locks;
 use pontoon_keyspace::shard::{self, Ownership};
 use pontoon_resp::ReplyBuffer;
@@ -96,7 +96,7 @@ impl EngineState {
 
     fn should_wake(&self, client: u64, db: u32, key: &[u8]) -> bool {
         let now = self.now_ms();
-        let present = |e: &EntryRef<'_>| !e.expired(now) || self.ks.is_expiry_suspended(now);
+        let present = |e: &&Entry| !e.expired(now) || self.ks.is_expiry_suspended(now);
         let entry = self.ks.entry_ref(db, key).filter(present);
         self.blocking.waiters.get(&client).is_some_and(|blocked| {
             blocked.is_ready(entry.map(|e| e.value()))

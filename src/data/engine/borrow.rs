@@ -155,7 +155,7 @@ fn put_value(
         build(
             destination,
             entry.value(),
-            entry.expire_at(),
+            entry.expire_at,
             &mut |mutation| {
                 offset.mutation_to_cluster(mutation).append_to(out);
                 by_elements += ELEMENT_WEIGHT;

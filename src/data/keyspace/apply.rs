@@ -376,7 +376,7 @@ impl Keyspace {
             access: effects.access,
         });
 
-        rows::put_key(self.row_slot(db), entry.view(), &mut effects.rows);
+        rows::put_key(self.row_slot(db), &entry, &mut effects.rows);
         self.put_entry(db, entry);
         Self::retire_entry(db, key, None, effects);
     }
@@ -503,7 +503,7 @@ impl Keyspace {
                 });
             }
 
-            rows::put_key(slot, entry.view(), &mut effects.rows);
+            rows::put_key(slot, entry, &mut effects.rows);
             Some(())
         });
         replaced.flatten().is_some()
@@ -523,7 +523,7 @@ impl Keyspace {
             self.delete_element_rows(old, &mut effects.rows);
         }
 
-        rows::put_all(self.row_slot(db), entry.view(), &mut effects.rows);
+        rows::put_all(self.row_slot(db), &entry, &mut effects.rows);
         self.put_entry(db, entry);
         old
     }
@@ -569,7 +569,7 @@ impl Keyspace {
             access: old.as_ref().map_or(effects.access, |e| e.access),
         });
 
-        rows::put_all(self.row_slot(db), entry.view(), &mut effects.rows);
+        rows::put_all(self.row_slot(db), &entry, &mut effects.rows);
         self.put_entry(db, entry);
         Self::retire_entry(db, key, old, effects);
         self.delete_deltas(db, key, effects);
@@ -600,7 +600,7 @@ impl Keyspace {
         entry.key = Small::new(to);
         // As in Redis, eviction treats a renamed or moved key as new.
         entry.access = effects.access;
-        rows::put_key(self.row_slot(to_db), entry.view(), &mut effects.rows);
+        rows::put_key(self.row_slot(to_db), &entry, &mut effects.rows);
         self.put_entry(to_db, entry);
 
         match &mut effects.undo {
@@ -647,7 +647,7 @@ impl Keyspace {
             self.delete_element_rows(old, &mut effects.rows);
         }
 
-        rows::put_all(self.row_slot(to_db), entry.view(), &mut effects.rows);
+        rows::put_all(self.row_slot(to_db), &entry, &mut effects.rows);
         self.put_entry(to_db, entry);
         Self::retire_entry(to_db, to, old, effects);
         Some(())
@@ -727,13 +727,13 @@ impl Keyspace {
             entry.value,
             Value::List(_) | Value::Set(_) | Value::Hash(_) | Value::ZSet(_)
         ) && entry.value.view().elements() <= ROW_DELETES_MAX
-            && entry.view().value_bytes() <= ROW_DELETE_BYTES_MAX;
+            && entry.value_bytes() <= ROW_DELETE_BYTES_MAX;
         if !is_small {
-            return self.delete_generations_of(KeyRef::Entry(entry.view()), batch);
+            return self.delete_generations_of(KeyRef::Entry(entry), batch);
         }
 
         let mut stored = WriteBatch::with_capacity(ROW_DELETE_BYTES_MAX);
-        rows::put_all(rows::Slot::plain(0), entry.view(), &mut stored);
+        rows::put_all(rows::Slot::plain(0), entry, &mut stored);
         for row in stored.iter() {
             if let RowOp::Put {
                 key: key @ [rows::ELEMENT, ..],

@@ -27,7 +27,7 @@ use self::slab::{Class, Item};
 use self::table::{CompactTable, Handle};
 use crate::keys::KeyRef;
 use crate::types::Seed;
-use crate::value::{Entry, EntryRef};
+use crate::value::Entry;
 
 /// The keys of all databases, with one table per database.
 #[derive(Default)]
@@ -86,7 +86,7 @@ impl Compact {
 
     /// Returns the copy of the record at `handle` that `unpack` makes, and keeps it until the next
     /// change.
-    pub(crate) fn copy(&self, db: u32, handle: Handle, unpack: impl Fn() -> Entry) -> EntryRef<'_> {
+    pub(crate) fn copy(&self, db: u32, handle: Handle, unpack: impl Fn() -> Entry) -> &Entry {
         let source = (db, handle);
         let unpack = || Unpacked {
             source,
@@ -95,13 +95,13 @@ impl Compact {
 
         let first = self.unpacked.get_or_init(unpack);
         if first.source == source {
-            return first.entry.view();
+            return &first.entry;
         }
 
         let more = self.more_unpacked.get_or_init(Box::default);
         match more.count().checked_sub(1).and_then(|last| more.get(last)) {
-            Some(last) if last.source == source => last.entry.view(),
-            _ => more[more.push(unpack())].entry.view(),
+            Some(last) if last.source == source => &last.entry,
+            _ => &more[more.push(unpack())].entry,
         }
     }
 
@@ -147,10 +147,7 @@ impl Compact {
         let (result, must_move) = table.edit(handle, |entry| {
             let result = edit(entry);
             let can_pack = Record::pack(entry, &mut self.buffer).is_some();
-            (
-                result,
-                can_pack || Class::of(KeyRef::Entry(entry.view())) != class,
-            )
+            (result, can_pack || Class::of(KeyRef::Entry(entry)) != class)
         })?;
         if must_move && let Some(entry) = table.remove(hash, handle, seed) {
             self.insert(db, hash, entry, seed);

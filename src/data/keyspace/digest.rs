@@ -11,7 +11,7 @@ use std::ops::Range;
 use xxhash_rust::xxh3::{Xxh3Default, xxh3_64, xxh3_64_with_seed, xxh3_128};
 
 use super::strings::{ByteString, PIECE_LEN};
-use super::value::{Coll, ElementRows, EntryRef, STR_ROW_MAX, ValueRef};
+use super::value::{Coll, ElementRows, Entry, STR_ROW_MAX, ValueRef};
 use super::{Keyspace, lists, rows, streams};
 use crate::types::list::Label;
 
@@ -159,15 +159,15 @@ pub(crate) fn byte_string(name: &[u8], type_number: u8, bytes: &[u8], expire_at:
 }
 
 /// Digest of one key.
-pub fn key(entry: EntryRef<'_>) -> u128 {
-    let name = entry.key();
+pub fn key(entry: &Entry) -> u128 {
+    let name = &entry.key;
     let value = entry.value();
     let type_number = [rows::type_number(entry)];
     let bytes = value.byte_string();
 
-    let Some(ElementRows { sum, .. }) = entry.element_rows() else {
+    let Some(ElementRows { sum, .. }) = entry.value.element_rows() else {
         let bytes = bytes.as_deref().unwrap_or_default();
-        return hash_key(name, entry.expire_at(), [&type_number, bytes]);
+        return hash_key(name, entry.expire_at, [&type_number, bytes]);
     };
 
     let len = bytes.map_or(value.elements(), |bytes| bytes.len()) as u64;
@@ -178,7 +178,7 @@ pub fn key(entry: EntryRef<'_>) -> u128 {
     let header = stream_header.as_ref().map_or(&[][..], |h| h.as_flattened());
 
     let parts = [header, &type_number, &sum.to_le_bytes(), &len.to_le_bytes()];
-    hash_key(name, entry.expire_at(), parts)
+    hash_key(name, entry.expire_at, parts)
 }
 
 /// Computes the sum of the digests of a value's element rows from scratch. A byte string is assumed
@@ -245,7 +245,7 @@ pub fn stop_maintaining(keyspace: &mut Keyspace) {
 
 /// Returns a key's part of its database's digest, which is 0 unless that `is_maintained`.
 #[inline]
-pub(crate) fn term(is_maintained: bool, entry: EntryRef<'_>) -> u128 {
+pub(crate) fn term(is_maintained: bool, entry: &Entry) -> u128 {
     if is_maintained { key(entry) } else { 0 }
 }
 
@@ -291,7 +291,7 @@ impl Keyspace {
             totals.digest = self.keys(db).fold(0u128, |sum, stored| {
                 let mut entry = stored.to_entry();
                 entry.value.recompute_sum();
-                sum.wrapping_add(key(entry.view()))
+                sum.wrapping_add(key(&entry))
             });
         }
         copy.system = self.system.with_recomputed_digest();

@@ -44,7 +44,7 @@ impl Keyspace {
         );
         let totals = &mut self.dbs[db as usize];
         self.change_log.record_new(totals.slot, &entry);
-        let term = digest::term(self.maintains_digest, entry.view());
+        let term = digest::term(self.maintains_digest, &entry);
         totals.digest = totals.digest.wrapping_add(term);
         totals.generations += usize::from(entry.value.generation().is_some());
 
@@ -61,7 +61,7 @@ impl Keyspace {
         totals.bytes = self.compact.table_mut(db).bytes();
 
         self.change_log.record_old(totals.slot, &entry);
-        let term = digest::term(self.maintains_digest, entry.view());
+        let term = digest::term(self.maintains_digest, &entry);
         totals.digest = totals.digest.wrapping_sub(term);
         totals.generations -= usize::from(entry.value.generation().is_some());
         self.reindex_hash(db, key, entry.value.view().earliest_field_expiry(), None);
@@ -82,13 +82,13 @@ impl Keyspace {
         let edit = |entry: &mut Entry| {
             // SET and its undo step change a value's type, so either state may be indexed.
             self.change_log.record_old(totals.slot, entry);
-            *sum = sum.wrapping_sub(digest::term(self.maintains_digest, entry.view()));
+            *sum = sum.wrapping_sub(digest::term(self.maintains_digest, entry));
             let generation = entry.value.generation();
             let result = edit(entry);
             debug_assert!(*entry.key == *key && entry.value.generation() == generation);
 
             self.change_log.record_new(totals.slot, entry);
-            *sum = sum.wrapping_add(digest::term(self.maintains_digest, entry.view()));
+            *sum = sum.wrapping_add(digest::term(self.maintains_digest, entry));
             result
         };
 

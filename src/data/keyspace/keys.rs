@@ -14,7 +14,7 @@ use crate::shard::{has_protected_keys, is_protected};
 use crate::system::Table;
 use crate::tiering::{ColdKey, ColdRef, ValueKind};
 use crate::types::{Str, View};
-use crate::value::{Entry, EntryRef, TABLE_SLOT_BYTES, ValueRef};
+use crate::value::{Entry, TABLE_SLOT_BYTES, ValueRef};
 use crate::{IMPORT_LEASE, Keyspace, field_expiry};
 
 pub use crate::compact::table::Handle as Position;
@@ -27,7 +27,7 @@ pub(crate) const PROTECTED_SKIPS_MAX: usize = 4096;
 /// The methods that return a cold key's value block while they read it from the store.
 #[derive(Clone, Copy, Debug)]
 pub enum KeyRef<'a> {
-    Entry(EntryRef<'a>),
+    Entry(&'a Entry),
     Record(Record<'a>),
     Cold(ColdRef<'a>),
 }
@@ -36,7 +36,7 @@ impl<'a> KeyRef<'a> {
     #[inline]
     pub fn name(&self) -> &'a [u8] {
         match self {
-            KeyRef::Entry(entry) => entry.key(),
+            KeyRef::Entry(entry) => &entry.key,
             KeyRef::Record(record) => record.key,
             KeyRef::Cold(cold) => cold.record().key,
         }
@@ -46,7 +46,7 @@ impl<'a> KeyRef<'a> {
     #[inline]
     pub fn expire_at(&self) -> u64 {
         match self {
-            KeyRef::Entry(entry) => entry.expire_at(),
+            KeyRef::Entry(entry) => entry.expire_at,
             KeyRef::Record(record) => record.expire_at,
             KeyRef::Cold(cold) => cold.record().expire_at,
         }
@@ -55,13 +55,13 @@ impl<'a> KeyRef<'a> {
     #[inline]
     pub fn access(&self) -> u32 {
         match self {
-            KeyRef::Entry(entry) => entry.access(),
+            KeyRef::Entry(entry) => entry.access,
             KeyRef::Record(record) => record.access,
             KeyRef::Cold(cold) => cold.record().access,
         }
     }
 
-    /// See [`EntryRef::expired`].
+    /// See [`Entry::expired`].
     #[inline]
     pub fn expired(&self, now_ms: u64) -> bool {
         match self {
@@ -147,23 +147,23 @@ impl<'a> KeyRef<'a> {
 
     /// Calls `read` with the key's entry. A packed record or a cold value is copied for the
     /// duration of the call.
-    pub fn with_entry<R>(self, read: impl FnOnce(EntryRef<'_>) -> R) -> R {
+    pub fn with_entry<R>(self, read: impl FnOnce(&Entry) -> R) -> R {
         match self {
             KeyRef::Entry(entry) => read(entry),
-            _ => read(self.to_entry().view()),
+            _ => read(&self.to_entry()),
         }
     }
 
     /// Copies the key with all its elements.
     pub fn to_entry(self) -> Entry {
         match self {
-            KeyRef::Entry(entry) => entry.to_entry(),
+            KeyRef::Entry(entry) => entry.clone(),
             KeyRef::Record(record) => record.unpack(),
             KeyRef::Cold(cold) => cold.read(),
         }
     }
 
-    /// See [`EntryRef::row_generations`].
+    /// See [`Entry::row_generations`].
     pub(crate) fn row_generations(self) -> impl Iterator<Item = u64> + use<> {
         let (of_entry, of_record) = match self {
             KeyRef::Entry(entry) => (Some(entry.row_generations()), None),
@@ -191,7 +191,7 @@ impl<'a> KeyRef<'a> {
         let stored = match self {
             KeyRef::Record(record) => slab::slot_len(record.encoded_len()),
             KeyRef::Cold(cold) => slab::slot_len(cold.record().encoded_len()),
-            KeyRef::Entry(entry) => entry.bytes() as usize - TABLE_SLOT_BYTES + index_bytes(*entry),
+            KeyRef::Entry(entry) => entry.bytes() as usize - TABLE_SLOT_BYTES + index_bytes(entry),
         };
         (stored + expiry) as u64
     }
@@ -209,9 +209,9 @@ impl<'a> KeyRef<'a> {
 
 /// Returns the bytes of memory that [`Entry::bytes`] omits: a hash's item in the field expiry
 /// index, or the overhead of a stream's B-trees.
-fn index_bytes(entry: EntryRef<'_>) -> usize {
+fn index_bytes(entry: &Entry) -> usize {
     match entry.value() {
-        ValueRef::Hash(hash) if hash.expiring() > 0 => field_expiry::index_entry_bytes(entry.key()),
+        ValueRef::Hash(hash) if hash.expiring() > 0 => field_expiry::index_entry_bytes(&entry.key),
         ValueRef::Stream(stream) => stream.index_bytes(),
         _ => 0,
     }
@@ -281,7 +281,7 @@ impl Keyspace {
     /// copy is kept until the next change or [`Self::drop_unpacked`], so a loop over many keys
     /// should use [`KeyRef::with_entry`] instead.
     #[inline]
-    pub fn unpack(&self, db: u32, position: Position) -> EntryRef<'_> {
+    pub fn unpack(&self, db: u32, position: Position) -> &Entry {
         match self.key_at(db, position) {
             KeyRef::Entry(entry) => entry,
             key => self.compact.copy(db, position, || key.to_entry()),
@@ -289,7 +289,7 @@ impl Keyspace {
     }
 
     /// Looks up a key, even if it has expired, and unpacks it as [`Self::unpack`] does.
-    pub fn entry_ref(&self, db: u32, key: &[u8]) -> Option<EntryRef<'_>> {
+    pub fn entry_ref(&self, db: u32, key: &[u8]) -> Option<&Entry> {
         Some(self.unpack(db, self.locate(db, key)?))
     }
 

@@ -4,7 +4,7 @@
 //! Invariant: every change goes through [`Keyspace::mutate`]; commands only read. The primary and
 //! its standbys therefore run the same code, and equal mutations produce equal data, digests and
 //! store rows. An expired key stays until a mutation deletes it; callers check for expiry against
-//! the cluster time ([`EntryRef::expired`]).
+//! the cluster time ([`Entry::expired`]).
 
 pub mod apply;
 pub mod clock_offset;
@@ -61,7 +61,7 @@ pub use lazyfree::{Freed, Garbage};
 pub use sequence::Sequence;
 pub use system::System;
 pub use undo::Undos;
-pub use value::{Coll, Entry, EntryRef, Value, ValueRef};
+pub use value::{Coll, Entry, Value, ValueRef};
 
 /// The key in database 0 in which `pontoon import` saves its progress. The server treats it like
 /// any other key.

@@ -33,7 +33,7 @@ use smallvec::SmallVec;
 use pontoon_common::write_batch::WriteBatch;
 
 use super::tiering::{Summary, ValueKind, has_value_row};
-use super::value::{ElementRows, EntryRef, STR_ROW_MAX, ValueRef};
+use super::value::{ElementRows, Entry, STR_ROW_MAX, ValueRef};
 use super::{KeyRef, digest, lists, streams};
 use crate::mutation::codec::{get_u64, put_u64};
 use crate::types::list::Label;
@@ -232,8 +232,8 @@ const TYPE_SEPARATE: u8 = 9;
 /// Returns the first byte of a key's row, which also identifies the type in the digest. These
 /// numbers are stored, and never reused.
 #[inline]
-pub(crate) fn type_number(entry: EntryRef<'_>) -> u8 {
-    let is_short = entry.element_rows().is_none();
+pub(crate) fn type_number(entry: &Entry) -> u8 {
+    let is_short = entry.value.element_rows().is_none();
     match entry.value() {
         ValueRef::Str(_) if is_short => TYPE_STR,
         ValueRef::Str(_) => TYPE_LONG,
@@ -263,14 +263,14 @@ pub enum Kind<'a> {
 }
 
 /// Writes the row of a key, and its value row if it has one.
-pub fn put_key(slot: Slot, entry: EntryRef<'_>, rows: &mut WriteBatch) {
+pub fn put_key(slot: Slot, entry: &Entry, rows: &mut WriteBatch) {
     if slot.is_tiered
         && let Some(bytes) = entry.value().byte_string()
-        && has_value_row(entry.key(), bytes.len())
+        && has_value_row(&entry.key, bytes.len())
     {
         let summary = Summary::of(KeyRef::Entry(entry));
-        let key = (slot.number, &entry.key()[..]);
-        return put_separate(key, &bytes, entry.expire_at(), &summary, rows);
+        let key = (slot.number, &entry.key[..]);
+        return put_separate(key, &bytes, entry.expire_at, &summary, rows);
     }
     put_key_with(slot.number, entry, None, rows);
 }
@@ -279,16 +279,16 @@ pub fn put_key(slot: Slot, entry: EntryRef<'_>, rows: &mut WriteBatch) {
 /// summary.
 pub(crate) fn put_key_with(
     slot: u32,
-    entry: EntryRef<'_>,
+    entry: &Entry,
     summary: Option<&Summary>,
     rows: &mut WriteBatch,
 ) {
-    rows.put_with(&[&[KEY], &slot.to_be_bytes(), entry.key()], |row| {
+    rows.put_with(&[&[KEY], &slot.to_be_bytes(), &entry.key], |row| {
         row.push(type_number(entry));
-        put_u64(row, entry.expire_at());
+        put_u64(row, entry.expire_at);
 
         let bytes = entry.value().byte_string();
-        let Some(elements) = entry.element_rows() else {
+        let Some(elements) = entry.value.element_rows() else {
             return row.extend_from_slice(bytes.as_deref().unwrap_or_default());
         };
         put_u64(row, elements.generation);
@@ -460,9 +460,9 @@ pub(crate) fn trimmed_len(mut chunk: &[u8]) -> usize {
 }
 
 /// Writes the rows of a key and of all its elements.
-pub fn put_all(slot: Slot, entry: EntryRef<'_>, rows: &mut WriteBatch) {
+pub fn put_all(slot: Slot, entry: &Entry, rows: &mut WriteBatch) {
     put_key(slot, entry, rows);
-    let Some(ElementRows { generation, .. }) = entry.element_rows() else {
+    let Some(ElementRows { generation, .. }) = entry.value.element_rows() else {
         return;
     };
 

@@ -170,7 +170,7 @@ impl Keyspace {
                 return Some((old, Some(pieces)));
             }
 
-            rows::put_key(slot, entry.view(), &mut effects.rows);
+            rows::put_key(slot, entry, &mut effects.rows);
             Some((old, None))
         })??;
 

@@ -10,7 +10,7 @@ use crate::digest;
 use crate::modules::ModuleValue;
 use crate::types::{Hash, List, Set, Str, Stream, View, ZSet, alloc_size};
 
-pub use entry::{Entry, EntryRef};
+pub use entry::Entry;
 
 /// Maximum length in bytes of a *short* string, which the store keeps in a single row. A *long*
 /// string is split into chunks of this size, with one row each.

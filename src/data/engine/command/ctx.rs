@@ -20,7 +20,7 @@ use pontoon_keyspace::shard::has_protected_keys;
 use pontoon_keyspace::system::Table;
 use pontoon_keyspace::transactions::TABLES as TRANSACTION_TABLES;
 use pontoon_keyspace::types::{Hash, List, Set, Str, Stream, ZSet};
-use pontoon_keyspace::{EntryRef, KeyRef, Keyspace, Position, ValueRef, evict, tiering};
+use pontoon_keyspace::{Entry, KeyRef, Keyspace, Position, ValueRef, evict, tiering};
 
 use super::acl::User;
 use super::batch::{Event, PendingBatch};
@@ -424,14 +424,14 @@ impl Ctx<'_> {
 
     /// Returns a key without recording an access, or `None` if it is missing or expired. Call
     /// [`Ctx::prepare`] or a lookup on the key first.
-    pub fn peek_entry(&self, db: u32, key: &[u8]) -> Option<EntryRef<'_>> {
+    pub fn peek_entry(&self, db: u32, key: &[u8]) -> Option<&Entry> {
         let position = self.ks.position(db, self.ks.hash_of(db, key), key)?;
         let is_live = !self.has_expired(self.ks.key_at(db, position));
         is_live.then(|| self.ks.unpack(db, position))
     }
 
     /// Looks up a key for reading. Counts a hit or miss and records the access.
-    pub fn entry(&mut self, key: &[u8]) -> Option<EntryRef<'_>> {
+    pub fn entry(&mut self, key: &[u8]) -> Option<&Entry> {
         let position = self.locate_for_read(key)?;
         Some(self.ks.unpack(self.db, position))
     }
@@ -450,7 +450,7 @@ impl Ctx<'_> {
     }
 
     /// Looks up a key for writing. Records the access, but counts no hit or miss.
-    pub fn entry_write(&mut self, key: &[u8]) -> Option<EntryRef<'_>> {
+    pub fn entry_write(&mut self, key: &[u8]) -> Option<&Entry> {
         let position = self.locate(key)?;
         Some(self.ks.unpack(self.db, position))
     }
@@ -673,7 +673,7 @@ pub(crate) fn has_due(key: KeyRef<'_>, now: u64) -> bool {
 }
 
 pub(crate) fn check_type<'a, T>(
-    entry: Option<EntryRef<'a>>,
+    entry: Option<&'a Entry>,
     get: impl Fn(ValueRef<'a>) -> Option<&'a T>,
 ) -> Result<Option<&'a T>, CommandError> {
     entry

@@ -225,7 +225,7 @@ fn write(
         // string, so replace the whole value.
         let expire_at = ctx
             .peek_entry(ctx.db, key)
-            .map_or(0, |entry| entry.expire_at());
+            .map_or(0, |entry| entry.expire_at);
         return ctx.set_string(key, new, expire_at);
     }
 

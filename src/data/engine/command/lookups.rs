@@ -6,7 +6,7 @@
 
 use pontoon_keyspace::clock_offset::ClockOffset;
 use pontoon_keyspace::types::{List, Set, Stream, ZSet};
-use pontoon_keyspace::{EntryRef, KeyRef, ValueRef, hints};
+use pontoon_keyspace::{Entry, KeyRef, ValueRef, hints};
 
 use super::ctx::check_type;
 use super::hash::LiveHash;
@@ -33,7 +33,7 @@ pub(crate) trait Lookups {
 
     fn find_untouched(&mut self, key: &[u8]) -> Option<KeyRef<'_>>;
 
-    fn entry(&mut self, key: &[u8]) -> Option<EntryRef<'_>>;
+    fn entry(&mut self, key: &[u8]) -> Option<&Entry>;
 
     fn live_hash(&mut self, key: &[u8]) -> Result<Option<LiveHash<'_>>, CommandError>;
 
@@ -75,7 +75,7 @@ impl Lookups for Ctx<'_> {
         Ctx::find_untouched(self, key)
     }
 
-    fn entry(&mut self, key: &[u8]) -> Option<EntryRef<'_>> {
+    fn entry(&mut self, key: &[u8]) -> Option<&Entry> {
         Ctx::entry(self, key)
     }
 

@@ -24,7 +24,7 @@ pub(super) fn visit_document(stored: KeyRef<'_>, visit: &mut dyn FnMut(Document<
     }
 
     stored.with_entry(|entry| {
-        let expire_at = entry.expire_at();
+        let expire_at = entry.expire_at;
         match (entry.value().as_hash(), entry.value().module_value()) {
             (Some(hash), _) => visit(Document {
                 content: Content::Hash(&Fields(hash)),
@@ -56,7 +56,7 @@ impl Copied {
 impl Source for Copied {
     fn read(&self, key: &[u8], visit: &mut dyn FnMut(Document<'_>)) {
         if let Some(entry) = self.0.as_ref().filter(|entry| *entry.key == *key) {
-            visit_document(KeyRef::Entry(entry.view()), visit);
+            visit_document(KeyRef::Entry(entry), visit);
         }
     }
 }

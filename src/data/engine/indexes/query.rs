@@ -292,14 +292,14 @@ impl Source for Reader<'_> {
         let mut positions = (self.position.get()..fetched.len()).chain(0..self.position.get());
         if let Some(position) = positions.find(|&at| *fetched[at].key == *key) {
             self.position.set(position);
-            return visit_document(KeyRef::Entry(fetched[position].view()), visit);
+            return visit_document(KeyRef::Entry(&fetched[position]), visit);
         }
 
         let mut state = lock(self.engine);
         let stored = snapshots::read(&state.ks, self.query.number, key);
         if let Some(cold) = stored.and_then(|stored| stored.cold_key()) {
             if let Some(copy) = read_copies(self.engine, state, vec![cold]).first() {
-                return visit_document(KeyRef::Entry(copy.view()), visit);
+                return visit_document(KeyRef::Entry(copy), visit);
             }
             state = lock(self.engine);
         }

@@ -6,7 +6,7 @@
 use pontoon_common::fault_injection;
 use pontoon_keyspace::clock_offset::ClockOffset;
 use pontoon_keyspace::hints;
-use pontoon_keyspace::{Entry, EntryRef, KeyRef, ValueRef, evict};
+use pontoon_keyspace::{Entry, KeyRef, ValueRef, evict};
 
 use super::journal::{Access, Journal};
 use super::{ELEMENTS_MAX, Read};
@@ -101,10 +101,10 @@ impl Lookups for SharedLookups<'_> {
         self.look_up(key, false)
     }
 
-    fn entry(&mut self, key: &[u8]) -> Option<EntryRef<'_>> {
+    fn entry(&mut self, key: &[u8]) -> Option<&Entry> {
         match self.look_up(key, !self.read.no_touch)? {
             KeyRef::Entry(entry) => Some(entry),
-            packed => Some(self.unpacked.insert(packed.to_entry()).view()),
+            packed => Some(self.unpacked.insert(packed.to_entry())),
         }
     }
 

@@ -65,7 +65,7 @@ fn relocate(entry: &mut Entry, cursor: u128) -> Option<u128> {
         entry.key.relocate();
     }
 
-    let is_small = entry.view().value_bytes() <= WHOLE_VALUE_MAX;
+    let is_small = entry.value_bytes() <= WHOLE_VALUE_MAX;
     let next = match &mut entry.value {
         // A long string shares no memory page with other values, so moving it would free nothing.
         Value::Long(_) | Value::LongModule(_) => None,

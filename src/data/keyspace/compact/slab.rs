@@ -43,7 +43,7 @@ impl Item<'_> {
     pub(crate) fn view(&self) -> KeyRef<'_> {
         match self {
             Item::Record(record) => KeyRef::Record(*record),
-            Item::Entry(entry) => KeyRef::Entry(entry.view()),
+            Item::Entry(entry) => KeyRef::Entry(entry),
         }
     }
 }
@@ -125,7 +125,7 @@ impl Slab {
                 let expire_at = self.class.expires.then(|| *self.times.at(index));
                 KeyRef::Record(Record::read(pages.slot(index), expire_at.unwrap_or(0)))
             }
-            Slots::Entries(entries) => KeyRef::Entry(entries.at(index).view()),
+            Slots::Entries(entries) => KeyRef::Entry(entries.at(index)),
         }
     }
 

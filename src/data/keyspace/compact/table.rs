@@ -266,9 +266,9 @@ impl CompactTable {
         let entry = slab.entry_mut(handle.index())?;
         let old_expiry = entry.expire_at;
 
-        self.usage.subtract(KeyRef::Entry(entry.view()));
+        self.usage.subtract(KeyRef::Entry(entry));
         let result = edit(entry);
-        self.usage.add(KeyRef::Entry(entry.view()));
+        self.usage.add(KeyRef::Entry(entry));
 
         let expire_at = entry.expire_at;
         if slab.class.expires && expire_at != old_expiry {

@@ -134,7 +134,7 @@ pub fn read<'a>(keyspace: &'a Keyspace, id: u64, key: &[u8]) -> Option<KeyRef<'a
         .get(key)
         .filter(|_| !fault_injection::is("search-reads-later-writes"))
     {
-        Some(copy) => copy.as_ref().map(|entry| KeyRef::Entry(entry.view())),
+        Some(copy) => copy.as_deref().map(KeyRef::Entry),
         None => keyspace.key(database_in(keyspace, snapshot.slot), key),
     }
 }

@@ -486,7 +486,7 @@ impl<'a> Batch<'a> {
         let mut buffer = Vec::new();
         if self.is_tiered {
             let record = Record::pack(&entry, &mut buffer).map(KeyRef::Record);
-            if self.try_add_cold(slot, record.unwrap_or(KeyRef::Entry(entry.view()))) {
+            if self.try_add_cold(slot, record.unwrap_or(KeyRef::Entry(&entry))) {
                 return;
             }
         }
@@ -495,7 +495,7 @@ impl<'a> Batch<'a> {
         let facts = KeyFacts {
             slot,
             hash: self.load.recorded.seed.hash(&entry.key),
-            digest: digest::key(entry.view()),
+            digest: digest::key(&entry),
             has_generation: entry.value.generation().is_some(),
         };
 

@@ -209,7 +209,7 @@ fn may_have_summary(key: KeyRef<'_>) -> bool {
         KeyRef::Cold(_) => false,
         KeyRef::Record(record) => record.string().is_none(),
         KeyRef::Entry(entry) => {
-            entry.element_rows().is_some() && entry.value().as_stream().is_none()
+            entry.value.element_rows().is_some() && entry.value().as_stream().is_none()
         }
     }
 }

@@ -21,7 +21,7 @@ use crate::deltas::{self, KeyDeltas, RowSet};
 use crate::load::{add_element_row, empty_value, finish_value};
 use crate::rows::{self, Kind};
 use crate::types::{Limits, Small, Str};
-use crate::value::{Entry, EntryRef, Value};
+use crate::value::{Entry, Value};
 use crate::{KeyRef, Keyspace, digest, indexing};
 
 /// How often a lookup tries to read a value before the node stops.
@@ -66,7 +66,7 @@ impl<'a> ColdRef<'a> {
     }
 
     /// Reads the value into a copy that is kept as [`Keyspace::unpack`] describes.
-    pub(crate) fn entry(self) -> EntryRef<'a> {
+    pub(crate) fn entry(self) -> &'a Entry {
         self.keyspace.unpack(self.db, self.handle)
     }
 
@@ -136,7 +136,7 @@ impl ColdKey {
             expire_at: self.expire_at,
             access: 0,
         };
-        if digest::key(entry.view()) != summary.digest && !fault_injection::is("unchecked-read") {
+        if digest::key(&entry) != summary.digest && !fault_injection::is("unchecked-read") {
             return Err(self.corrupt("has the wrong checksum"));
         }
         Ok(entry)

@@ -9,7 +9,7 @@ use pontoon_module::ValueType;
 
 use crate::compact::record::{Kind, Record};
 use crate::mutation::codec::{get_u64, put_u64};
-use crate::value::{EntryRef, STR_ROW_MAX, ValueRef};
+use crate::value::{Entry, STR_ROW_MAX, ValueRef};
 use crate::{KeyRef, digest, rows};
 
 /// A smaller value stays in memory, because its cold record would take nearly as much.
@@ -52,7 +52,7 @@ impl Tier {
 /// Returns the size of a value, or `None` if it is too large or of a kind that stays in memory.
 /// Background work reads streams and expiring fields without a request that could wait for them.
 #[inline]
-fn coolable_len(entry: EntryRef<'_>) -> Option<usize> {
+fn coolable_len(entry: &Entry) -> Option<usize> {
     let (len, len_max) = match entry.value() {
         ValueRef::Str(string) => (string.len(), STRING_LEN_MAX),
         ValueRef::Module(module) => (module.as_bytes().len(), STRING_LEN_MAX),
@@ -64,11 +64,11 @@ fn coolable_len(entry: EntryRef<'_>) -> Option<usize> {
 }
 
 /// Estimates the memory that a key takes in a tiered service while it is not in use.
-pub fn resident_bytes(entry: &crate::Entry) -> u64 {
+pub fn resident_bytes(entry: &Entry) -> u64 {
     /// The slot in the table, and the record's header and summary.
     const COLD_OVERHEAD: u64 = 60;
 
-    match Tier::of(KeyRef::Entry(entry.view())) {
+    match Tier::of(KeyRef::Entry(entry)) {
         Tier::Resident => entry.bytes(),
         _ => entry.key.len() as u64 + COLD_OVERHEAD,
     }
@@ -139,7 +139,7 @@ impl Summary {
                 digest: digest::key(entry),
                 bytes: key.compact_bytes(),
                 len: key.byte_len().unwrap_or_else(|| value.elements()) as u64,
-                generation: entry.element_rows().map(|rows| rows.generation),
+                generation: entry.value.element_rows().map(|rows| rows.generation),
             }
         })
     }

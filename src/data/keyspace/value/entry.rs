@@ -1,6 +1,6 @@
-//! A key with its value and metadata: [`Entry`] owns them, and [`EntryRef`] borrows them.
+//! A key with its value and metadata.
 
-use super::{ElementRows, TABLE_SLOT_BYTES, Value, ValueRef};
+use super::{TABLE_SLOT_BYTES, Value, ValueRef};
 use crate::rows::expiry_generation;
 use crate::types::{Small, alloc_size};
 
@@ -19,81 +19,37 @@ pub struct Entry {
 const _: () = assert!(size_of::<Entry>() == 64, "every key would grow");
 
 impl Entry {
+    /// The contents of the value, however they are stored.
     #[inline]
-    pub fn view(&self) -> EntryRef<'_> {
-        EntryRef(self)
-    }
-
-    /// See [`EntryRef::bytes`].
-    #[inline]
-    pub fn bytes(&self) -> u64 {
-        self.view().bytes()
-    }
-}
-
-/// A borrowed entry.
-#[derive(Debug, Clone, Copy)]
-pub struct EntryRef<'a>(&'a Entry);
-
-impl<'a> EntryRef<'a> {
-    #[inline]
-    pub fn key(self) -> &'a Small {
-        &self.0.key
-    }
-
-    #[inline]
-    pub fn value(self) -> ValueRef<'a> {
-        self.0.value.view()
-    }
-
-    /// See [`Entry::expire_at`].
-    #[inline]
-    pub fn expire_at(self) -> u64 {
-        self.0.expire_at
-    }
-
-    /// See [`Entry::access`].
-    #[inline]
-    pub fn access(self) -> u32 {
-        self.0.access
-    }
-
-    #[inline]
-    pub(crate) fn element_rows(self) -> Option<ElementRows> {
-        self.0.value.element_rows()
-    }
-
-    /// Copies the entry with all its elements.
-    #[inline]
-    pub fn to_entry(self) -> Entry {
-        self.0.clone()
+    pub fn value(&self) -> ValueRef<'_> {
+        self.value.view()
     }
 
     /// Whether the key has expired at the cluster time `now_ms`. A hash also counts as expired once
     /// all its fields have expired.
     #[inline]
-    pub fn expired(self, now_ms: u64) -> bool {
+    pub fn expired(&self, now_ms: u64) -> bool {
         let hash = self.value().as_hash();
-        (1..=now_ms).contains(&self.expire_at()) || hash.is_some_and(|hash| hash.all_due(now_ms))
+        (1..=now_ms).contains(&self.expire_at) || hash.is_some_and(|hash| hash.all_due(now_ms))
     }
 
     /// Returns the estimated memory usage in bytes of the key, its value and its hash table slot.
     #[inline]
-    pub fn bytes(self) -> u64 {
+    pub fn bytes(&self) -> u64 {
         let fixed = alloc_size(size_of::<Entry>()) + TABLE_SLOT_BYTES;
-        (fixed + self.key().heap_bytes() + self.value_bytes()) as u64
+        (fixed + self.key.heap_bytes() + self.value_bytes()) as u64
     }
 
     /// Returns the estimated heap bytes of the value, in constant time.
     #[inline]
-    pub fn value_bytes(self) -> usize {
-        self.value().heap_bytes(self.element_rows().is_some())
+    pub fn value_bytes(&self) -> usize {
+        self.value().heap_bytes(self.value.element_rows().is_some())
     }
 
     /// Returns the generations (row key prefixes) of all the value's element rows: its own and, for
     /// a hash with expiring fields, that of their expiry times.
-    pub(crate) fn row_generations(self) -> impl Iterator<Item = u64> + use<> {
-        let own = self.element_rows().map(|rows| rows.generation);
+    pub(crate) fn row_generations(&self) -> impl Iterator<Item = u64> + use<> {
+        let own = self.value.element_rows().map(|rows| rows.generation);
         let hash = self.value().as_hash();
         let has_times = hash.is_some_and(|hash| hash.expiring() > 0);
         let times = own.filter(|_| has_times).map(expiry_generation);

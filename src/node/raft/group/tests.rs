@@ -415,7 +415,7 @@ fn a_loaded_key_has_the_lfu_counter_of_a_new_key() {
             ..Default::default()
         };
         let core = group.engine.lock();
-        let loaded = core.ks.entry_ref(0, b"k").unwrap().access();
+        let loaded = core.ks.entry_ref(0, b"k").unwrap().access;
         let new = evict::initial_access(core.sequence.time_ms, &lfu);
         let used = |access| evict::lfu_counter(access, core.sequence.time_ms, &lfu);
         assert!(used(new) > 1 && used(loaded) + 1 >= used(new), "{loaded:x}");

@@ -19,7 +19,7 @@ use pontoon_engine::command::{Args, CommandError};
 use pontoon_keyspace::mutation::Mutation;
 use pontoon_keyspace::shard::Ownership;
 use pontoon_keyspace::system::Table;
-use pontoon_keyspace::{EntryRef, ValueRef, evict};
+use pontoon_keyspace::{Entry, ValueRef, evict};
 use pontoon_resp::ReplyBuffer;
 use pontoon_resp::number;
 
@@ -119,8 +119,7 @@ fn debug(exec: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(
             for key in &args[2..] {
                 exec.core.ks.drop_unpacked();
                 let entry = exec.core.ks.entry_ref(exec.session.db, key);
-                let is_emptied =
-                    |e: &EntryRef<'_>| e.value().as_hash().is_some_and(|h| h.all_due(until));
+                let is_emptied = |e: &Entry| e.value().as_hash().is_some_and(|h| h.all_due(until));
                 let entry = entry.filter(|e| !is_emptied(e));
                 let digest = entry.map(|e| digest_value(e, until));
                 out.simple(&digest.unwrap_or_else(|| "0".repeat(40)));
@@ -305,7 +304,7 @@ fn reload(
 }
 
 /// Returns the entry of a key, expired or not.
-fn entry<'a>(exec: &'a Exec<'_>, key: &[u8]) -> Result<EntryRef<'a>, CommandError> {
+fn entry<'a>(exec: &'a Exec<'_>, key: &[u8]) -> Result<&'a Entry, CommandError> {
     exec.core
         .ks
         .entry_ref(exec.session.db, key)
@@ -330,8 +329,8 @@ fn object(exec: &mut Exec<'_>, key: &[u8], out: &mut ReplyBuffer) -> Result<(), 
         "Value at:0x0 refcount:1 encoding:{} serializedlength:{} lru:{} lru_seconds_idle:{}{extra}",
         found.value().encoding(),
         found.value_bytes(),
-        found.access(),
-        evict::idle_seconds(found.access(), now),
+        found.access,
+        evict::idle_seconds(found.access, now),
     );
     out.simple(&text);
     Ok(())
@@ -375,7 +374,7 @@ fn check_encoding(
 /// Computes a digest of a value and of whether its key has an expiry time. The digest does not
 /// depend on the key's name, the encoding or the order of writes. Hash fields that expire by
 /// `until` are left out.
-fn digest_value(entry: EntryRef<'_>, until: u64) -> String {
+fn digest_value(entry: &Entry, until: u64) -> String {
     let hash = |parts: &[&[u8]]| -> [u8; 20] {
         let mut sha = Sha256::new();
         for part in parts {
@@ -424,7 +423,7 @@ fn digest_value(entry: EntryRef<'_>, until: u64) -> String {
         }
     }
 
-    if entry.expire_at() != 0 {
+    if entry.expire_at != 0 {
         mix(hash(&[b"expires"]));
     }
     hex::encode(digest)

@@ -216,7 +216,7 @@ fn migrate(exec: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result
             continue;
         };
 
-        let ttl = match entry.expire_at() {
+        let ttl = match entry.expire_at {
             0 => 0,
             at => at.saturating_sub(now).max(1),
         };
@@ -240,7 +240,7 @@ fn migrate(exec: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result
         let item = Item {
             key: Bytes::copy_from_slice(key),
             fingerprint,
-            expire_at: entry.expire_at(),
+            expire_at: entry.expire_at,
             ttl: ttl.to_string(),
             expiring: live.filter(|hash| hash.expiring() > 0),
             offset,
@@ -457,7 +457,7 @@ impl Job {
             let Some(entry) = ctx.peek_entry(self.db, &item.key) else {
                 continue;
             };
-            let same = entry.expire_at() == item.expire_at
+            let same = entry.expire_at == item.expire_at
                 && item.is_unchanged(entry.value(), until, &self.limits);
             if !same {
                 changed = true;

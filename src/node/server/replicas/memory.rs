@@ -89,8 +89,8 @@ pub(super) fn write<W: io::Write>(
                 let value = entry.value();
                 let converted = offset.value_to_cluster(value);
                 let value = converted.as_ref().map_or(value, rdb::Value::view);
-                let expire_at = offset.to_cluster(entry.expire_at());
-                let at = (number, &entry.key()[..]);
+                let expire_at = offset.to_cluster(entry.expire_at);
+                let at = (number, &entry.key[..]);
                 target.write_key(&mut writer, at, value, expire_at, &ks.limits)
             })?;
         }

@@ -13,7 +13,7 @@ use rand::Rng;
 use pontoon_common::memory::{self, STEP};
 use pontoon_keyspace::mutation::Mutation;
 use pontoon_keyspace::types::Str;
-use pontoon_keyspace::{EntryRef, KeyRef, tiering};
+use pontoon_keyspace::{Entry, KeyRef, tiering};
 
 use super::Ctx;
 use crate::command::CommandError;
@@ -100,7 +100,7 @@ impl Ctx<'_> {
     #[inline]
     fn cost_of(&self, mutation: &Mutation<'_>) -> usize {
         let len = payload_len(mutation);
-        let size = |db, key| self.ks.entry_ref(db, key).map_or(0, EntryRef::bytes) as usize;
+        let size = |db, key| self.ks.entry_ref(db, key).map_or(0, Entry::bytes) as usize;
         match *mutation {
             // Count only the copies in the keyspace and the log entry: the store's rows share a
             // large string's buffer.

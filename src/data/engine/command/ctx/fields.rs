@@ -67,7 +67,7 @@ impl Ctx<'_> {
     pub(crate) fn field(&self, key: &[u8], field: &[u8]) -> Option<(&[u8], u64)> {
         let entry = self.ks.entry_ref(self.db, key)?;
         let (value, at) = entry.value().as_hash()?.get_with_expiry(field)?;
-        (!self.is_past(at) && !self.is_past(entry.expire_at())).then_some((value, at))
+        (!self.is_past(at) && !self.is_past(entry.expire_at)).then_some((value, at))
     }
 
     #[inline]

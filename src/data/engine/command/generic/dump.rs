@@ -8,7 +8,7 @@ use pontoon_keyspace::clock_offset::ClockOffset;
 use pontoon_keyspace::mutation::{Mutation, version};
 use pontoon_keyspace::rdb::{self, ValueRef, kind, payload, target};
 use pontoon_keyspace::types::Stream;
-use pontoon_keyspace::{EntryRef, evict};
+use pontoon_keyspace::{Entry, evict};
 use pontoon_resp::ReplyBuffer;
 
 use crate::command::args as arg;
@@ -26,7 +26,7 @@ const IDLE_TIME: CommandError = CommandError::new("ERR Invalid IDLETIME value, m
 const FREQ: CommandError = CommandError::new("ERR Invalid FREQ value, must be >= 0 and <= 255");
 
 /// Whether there is memory to encode a key's payload, and to copy it into the reply.
-fn fits_dump(entry: EntryRef<'_>, offset: ClockOffset) -> bool {
+fn fits_dump(entry: &Entry, offset: ClockOffset) -> bool {
     let value = entry.value();
     let copies = 2 + usize::from(offset.changes(value));
     let scratch_len = rdb::module::scratch_len(value);

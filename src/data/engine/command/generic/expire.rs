@@ -81,7 +81,7 @@ fn set_expiry(
     let at = u64::try_from(at).map_or(at, |at| ctx.clock_offset().to_internal(at) as i64);
 
     let db = ctx.db;
-    let Some(current) = ctx.entry_write(key).map(|e| e.expire_at()) else {
+    let Some(current) = ctx.entry_write(key).map(|e| e.expire_at) else {
         out.int(0);
         return Ok(());
     };
@@ -329,7 +329,7 @@ pub(super) fn persist(
 ) -> Result<(), CommandError> {
     let db = ctx.db;
     let key = args[1];
-    let expires = ctx.entry_write(key).is_some_and(|e| e.expire_at() != 0);
+    let expires = ctx.entry_write(key).is_some_and(|e| e.expire_at != 0);
     if expires {
         ctx.mutate(Mutation::Expire { db, key, at: 0 })?;
         ctx.notify(notify::GENERIC, "persist", key);

@@ -1,6 +1,6 @@
 //! OBJECT: a key's metadata.
 
-use pontoon_keyspace::{EntryRef, KeyRef, ValueRef, evict};
+use pontoon_keyspace::{Entry, KeyRef, ValueRef, evict};
 use pontoon_resp::ReplyBuffer;
 
 use crate::command::table::{Command, command};
@@ -143,7 +143,7 @@ pub(super) fn refcount(
 ) -> Result<(), CommandError> {
     let shares = ctx.settings.maxmemory == 0 || !evict::ranks_by_use(ctx.settings.eviction.policy);
     // A string that was modified in place loses the `int` encoding, even if it is numeric.
-    let small = |e: EntryRef<'_>| match e.value() {
+    let small = |e: &Entry| match e.value() {
         ValueRef::Str(s) if s.encoding() == "int" => {
             s.as_int().is_some_and(|i| (0..10_000).contains(&i))
         }

@@ -484,7 +484,7 @@ fn a_rotation_keeps_the_expiry() {
         for (from, to) in [("left", "right"), ("right", "left"), ("left", "left")] {
             shell.run(&format!("LMOVE l l {from} {to}"));
             let entry = shell.ks.entry_ref(0, b"l").expect("the key is there");
-            assert_eq!(entry.expire_at(), shell.now + 5000);
+            assert_eq!(entry.expire_at, shell.now + 5000);
         }
         shell.run("LTRIM l 1 0");
     }

@@ -149,7 +149,7 @@ pub(super) fn getex(
         (ExpiryOption::Persist, _)
             if ctx
                 .peek_entry(ctx.db, key)
-                .is_some_and(|e| e.expire_at() != 0) =>
+                .is_some_and(|e| e.expire_at != 0) =>
         {
             set_expiry(ctx, key, 0, "persist")?;
         }

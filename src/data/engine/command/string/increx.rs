@@ -231,7 +231,7 @@ fn add<N: Number>(
         None => (N::ZERO, None),
         Some(entry) => {
             let value = entry.value().as_str().ok_or(CommandError::WRONG_TYPE)?;
-            (N::from_value(value)?, Some(entry.expire_at()))
+            (N::from_value(value)?, Some(entry.expire_at))
         }
     };
 

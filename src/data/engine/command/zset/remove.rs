@@ -351,7 +351,7 @@ fn remove_in_bulk(ctx: &mut Ctx<'_>, key: &[u8], mut span: Span) -> Result<usize
     let kept = [0..span.start, span.end..len].into_iter();
     let kept = kept.flat_map(|part| range::members(zset, part, false));
     let kept = scratch::scored_copies(kept)?;
-    let at = ctx.peek_entry(db, key).map_or(0, |entry| entry.expire_at());
+    let at = ctx.peek_entry(db, key).map_or(0, |entry| entry.expire_at);
     let changes = ctx.turn.count + span.len() as u64;
 
     ctx.mutate(Mutation::Del { db, key })?;
