@@ -11,6 +11,7 @@
 
 mod vote_gate;
 
+use std::fmt::Display;
 use std::future::Future;
 use std::path::PathBuf;
 use std::pin::Pin;
@@ -19,6 +20,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt, stream};
+use openraft::errors::{LinearizableReadError, RaftError};
 use openraft::raft::{
     AppendEntriesRequest, SnapshotResponse, StreamAppendError, StreamAppendResult,
     TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
@@ -67,110 +69,105 @@ type BoxStream<T> = Pin<Box<dyn Stream<Item = T> + Send>>;
 /// Raft's snapshot type.
 pub type Snapshot = openraft::alias::SnapshotOf<Config, SnapshotDir>;
 
-/// The Raft operations that the service calls. An error gives the reason why Raft is unavailable.
+/// An error means that Raft has stopped.
+pub type RaftResult<T> = Result<T, RaftError<Config>>;
+/// Raft has stopped, or this node could not confirm that it is the leader.
+pub type ReadError = RaftError<Config, LinearizableReadError<Config>>;
+
+/// The Raft operations that the service calls.
 pub trait RaftHandle: Clone + Send + Sync + 'static {
     /// Handles one AppendEntries request.
     fn append(
         &self,
         request: AppendEntriesRequest<Config>,
-    ) -> impl Future<Output = Result<AppendReply, String>> + Send;
+    ) -> impl Future<Output = RaftResult<AppendReply>> + Send;
     /// Handles AppendEntries requests in order, until one is rejected.
     fn stream_append(
         &self,
         input: BoxStream<AppendEntriesRequest<Config>>,
-    ) -> BoxStream<Result<StreamAppendResult<Config>, String>>;
+    ) -> BoxStream<RaftResult<StreamAppendResult<Config>>>;
     /// Handles a RequestVote request.
     fn vote(
         &self,
         request: VoteRequest<Config>,
-    ) -> impl Future<Output = Result<VoteResponse<Config>, String>> + Send;
+    ) -> impl Future<Output = RaftResult<VoteResponse<Config>>> + Send;
     /// Handles a PreVote request.
     fn pre_vote(
         &self,
         request: VoteRequest<Config>,
-    ) -> impl Future<Output = Result<VoteResponse<Config>, String>> + Send;
+    ) -> impl Future<Output = RaftResult<VoteResponse<Config>>> + Send;
     /// Handles a leadership transfer.
     fn transfer(
         &self,
         request: TransferLeaderRequest<Config>,
-    ) -> impl Future<Output = Result<TransferLeaderResponse<Config>, String>> + Send;
+    ) -> impl Future<Output = RaftResult<TransferLeaderResponse<Config>>> + Send;
     /// Installs a received snapshot, and returns once its data is loaded. Raft handles votes and
     /// entries during the load.
     fn install(
         &self,
         vote: Vote,
         snapshot: Snapshot,
-    ) -> impl Future<Output = Result<SnapshotResponse<Config>, String>> + Send;
+    ) -> impl Future<Output = RaftResult<SnapshotResponse<Config>>> + Send;
     /// Confirms leadership, and returns the log id that a linearizable read must have applied.
-    fn read_index(&self) -> impl Future<Output = Result<LogId, String>> + Send;
+    fn read_index(&self) -> impl Future<Output = Result<LogId, ReadError>> + Send;
 }
 
 impl<SM> RaftHandle for Raft<Config, SM>
 where
     SM: RaftStateMachine<Config, SnapshotData = SnapshotDir>,
 {
-    async fn append(&self, request: AppendEntriesRequest<Config>) -> Result<AppendReply, String> {
-        let result = self.append_entries(request).await;
-        result.map(AppendReply::from).map_err(|e| e.to_string())
+    async fn append(&self, request: AppendEntriesRequest<Config>) -> RaftResult<AppendReply> {
+        self.append_entries(request).await.map(AppendReply::from)
     }
 
     fn stream_append(
         &self,
         input: BoxStream<AppendEntriesRequest<Config>>,
-    ) -> BoxStream<Result<StreamAppendResult<Config>, String>> {
+    ) -> BoxStream<RaftResult<StreamAppendResult<Config>>> {
         Box::pin(Raft::stream_append(self, input).map(|result| match result {
             Ok(result) => Ok(result.map_err(StreamAppendError::from)),
-            Err(stopped) => Err(stopped.to_string()),
+            Err(stopped) => Err(stopped.into()),
         }))
     }
 
-    async fn vote(&self, mut request: VoteRequest<Config>) -> Result<VoteResponse<Config>, String> {
+    async fn vote(&self, mut request: VoteRequest<Config>) -> RaftResult<VoteResponse<Config>> {
         // The wire gives only the term of the leader that authorized a transfer. A term has at most
         // one leader, so that is the one which this node follows in the same term.
         if let Some(from) = &mut request.leadership_transfer_from {
-            let own = self.with_raft_state(|state| *state.vote_ref()).await;
-            let own = own.map_err(|e| e.to_string())?;
+            let own = self.with_raft_state(|state| *state.vote_ref()).await?;
             if own.committed && own.leader_id.term == from.leader_id.term {
                 *from = own;
             }
         }
-        Raft::vote(self, request).await.map_err(|e| e.to_string())
+        Raft::vote(self, request).await
     }
 
-    async fn pre_vote(&self, request: VoteRequest<Config>) -> Result<VoteResponse<Config>, String> {
-        Raft::pre_vote(self, request)
-            .await
-            .map_err(|e| e.to_string())
+    async fn pre_vote(&self, request: VoteRequest<Config>) -> RaftResult<VoteResponse<Config>> {
+        Raft::pre_vote(self, request).await
     }
 
     async fn transfer(
         &self,
         request: TransferLeaderRequest<Config>,
-    ) -> Result<TransferLeaderResponse<Config>, String> {
-        self.handle_transfer_leader(request)
-            .await
-            .map_err(|e| e.to_string())
+    ) -> RaftResult<TransferLeaderResponse<Config>> {
+        Ok(self.handle_transfer_leader(request).await?)
     }
 
     async fn install(
         &self,
         vote: Vote,
         snapshot: Snapshot,
-    ) -> Result<SnapshotResponse<Config>, String> {
-        let response = self.install_full_snapshot(vote, snapshot).await;
-        let response = response.map_err(|e| e.to_string())?;
+    ) -> RaftResult<SnapshotResponse<Config>> {
+        let response = self.install_full_snapshot(vote, snapshot).await?;
 
         // This waits until the state machine has loaded the data. After the reply, the leader
         // assumes that this node could take over.
-        self.get_snapshot().await.map_err(|e| e.to_string())?;
+        self.get_snapshot().await?;
         Ok(response)
     }
 
-    async fn read_index(&self) -> Result<LogId, String> {
-        let (id, _) = self
-            .get_read_log_id(ReadPolicy::ReadIndex)
-            .await
-            .map_err(|e| e.to_string())?;
+    async fn read_index(&self) -> Result<LogId, ReadError> {
+        let (id, _) = self.get_read_log_id(ReadPolicy::ReadIndex).await?;
         Ok(*id.log_id())
     }
 }
@@ -411,7 +408,7 @@ fn invalid_request(error: wire::Error) -> Status {
     Status::invalid_argument(error.to_string())
 }
 
-fn raft_unavailable(reason: String) -> Status {
+fn raft_unavailable(reason: impl Display) -> Status {
     Status::unavailable(format!("Raft is unavailable: {reason}"))
 }
 
@@ -505,7 +502,7 @@ impl<R: RaftHandle> Peer for Service<R> {
 
         let response = response
             .await
-            .map_err(|e| raft_unavailable(e.to_string()))?
+            .map_err(raft_unavailable)?
             .map_err(raft_unavailable)?;
         reply(wire::encode_vote_reply(&response))
     }
@@ -579,9 +576,7 @@ impl<R: RaftHandle> Peer for Service<R> {
         // Use a separate task, so that the data is loaded even if the leader disconnects or
         // crashes.
         let response = tokio::spawn(async move { raft.install(vote, snapshot).await });
-        let response = response
-            .await
-            .map_err(|e| raft_unavailable(e.to_string()))?;
+        let response = response.await.map_err(raft_unavailable)?;
         reply(wire::encode_snapshot_reply(
             &response.map_err(raft_unavailable)?,
         ))

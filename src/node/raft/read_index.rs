@@ -20,7 +20,7 @@ use tonic::Status;
 use crate::limits::READ_INDEX_WAIT_MAX;
 
 use super::group::Group;
-use super::peer_service::RaftHandle as _;
+use super::peer_service::{RaftHandle as _, ReadError};
 
 /// Why a node cannot serve a linearizable read.
 #[derive(Debug, Clone, thiserror::Error)]
@@ -31,7 +31,7 @@ pub enum ReadIndexError {
     PrimaryNotMember,
     /// This node is the leader, but could not confirm that with a majority.
     #[error("{0}")]
-    Unconfirmed(String),
+    Unconfirmed(Arc<ReadError>),
     /// The request to the leader failed.
     #[error("{}", .0.message())]
     Request(Arc<Status>),
@@ -125,7 +125,8 @@ impl Group {
 
         if leader == self.id {
             let id = self.raft.read_index().await;
-            return id.map(|id| id.index).map_err(ReadIndexError::Unconfirmed);
+            let id = id.map_err(|error| ReadIndexError::Unconfirmed(Arc::new(error)))?;
+            return Ok(id.index);
         }
         self.factory
             .read_index(leader, &node, READ_INDEX_WAIT_MAX)

@@ -83,7 +83,7 @@ impl MockRaft {
 }
 
 impl RaftHandle for MockRaft {
-    async fn append(&self, request: AppendEntriesRequest<Config>) -> Result<AppendReply, String> {
+    async fn append(&self, request: AppendEntriesRequest<Config>) -> RaftResult<AppendReply> {
         let delay = self.0.lock().heartbeat_delay;
         if !delay.is_zero() {
             tokio::time::sleep(delay).await;
@@ -96,7 +96,7 @@ impl RaftHandle for MockRaft {
     fn stream_append(
         &self,
         input: BoxStream<AppendEntriesRequest<Config>>,
-    ) -> BoxStream<Result<StreamAppendResult<Config>, String>> {
+    ) -> BoxStream<RaftResult<StreamAppendResult<Config>>> {
         let this = self.clone();
         self.0.lock().streams += 1;
         let number = self.0.lock().streams;
@@ -113,7 +113,7 @@ impl RaftHandle for MockRaft {
         }))
     }
 
-    async fn vote(&self, request: VoteRequest<Config>) -> Result<VoteResponse<Config>, String> {
+    async fn vote(&self, request: VoteRequest<Config>) -> RaftResult<VoteResponse<Config>> {
         Ok(VoteResponse::new(
             request.vote,
             request.last_log_id,
@@ -121,14 +121,14 @@ impl RaftHandle for MockRaft {
         ))
     }
 
-    async fn pre_vote(&self, request: VoteRequest<Config>) -> Result<VoteResponse<Config>, String> {
+    async fn pre_vote(&self, request: VoteRequest<Config>) -> RaftResult<VoteResponse<Config>> {
         Ok(VoteResponse::new(request.vote, Some(id(77)), true))
     }
 
     async fn transfer(
         &self,
         request: TransferLeaderRequest<Config>,
-    ) -> Result<TransferLeaderResponse<Config>, String> {
+    ) -> RaftResult<TransferLeaderResponse<Config>> {
         Ok(Err(TransferLeaderError::LogNotFlushed {
             expected: request.last_log_id().copied(),
             actual: None,
@@ -139,7 +139,7 @@ impl RaftHandle for MockRaft {
         &self,
         vote: Vote,
         snapshot: Snapshot,
-    ) -> Result<SnapshotResponse<Config>, String> {
+    ) -> RaftResult<SnapshotResponse<Config>> {
         let path = snapshot.snapshot.keep();
         let files = crate::snapshot_stream::list(&path).unwrap().into_iter();
         let files = files.map(|(name, _)| (name.clone(), std::fs::read(path.join(&name)).unwrap()));
@@ -148,7 +148,7 @@ impl RaftHandle for MockRaft {
         Ok(SnapshotResponse::new(vote))
     }
 
-    async fn read_index(&self) -> Result<LogId, String> {
+    async fn read_index(&self) -> Result<LogId, ReadError> {
         Ok(id(55))
     }
 }
