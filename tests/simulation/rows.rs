@@ -197,9 +197,7 @@ impl Directory for RowsDirectory {
 
     fn scan(&self, from: &[u8], to: Option<&[u8]>, on_row: &mut OnRow<'_>) -> Result<(), Error> {
         for (key, value) in self.rows.read_recursive().range(from.to_vec()..) {
-            if to.is_some_and(|to| key.as_slice() >= to)
-                || !on_row(key, value).map_err(Error::Row)?
-            {
+            if to.is_some_and(|to| key.as_slice() >= to) || !on_row(key, value) {
                 break;
             }
         }
@@ -226,7 +224,7 @@ impl Directory for RowsDirectory {
         let is_wrong = self.inject_fault()?;
         self.scan(first, None, &mut |key, value| {
             let is_inside = key <= last || key.starts_with(last);
-            Ok(is_inside && on_row(key, &copy(value, is_wrong))?)
+            is_inside && on_row(key, &copy(value, is_wrong))
         })
     }
 

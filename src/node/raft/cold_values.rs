@@ -50,8 +50,7 @@ impl ValueStore for ColdValues {
     }
 
     fn scan(&self, first: &[u8], last: &[u8], on_row: &mut OnRow<'_>) -> Result<(), ReadError> {
-        let mut on_row = |row: &[u8], value: &[u8]| Ok(on_row(row, value));
-        self.read(|store| store.scan_prefixes(first, last, &mut on_row))
+        self.read(|store| store.scan_prefixes(first, last, on_row))
     }
 
     fn durable_index(&self) -> u64 {

@@ -412,11 +412,12 @@ struct StoredRows<'a>(&'a Store);
 
 impl RowSource for StoredRows<'_> {
     fn scan(&self, from: &[u8], to: Option<&[u8]>, on_row: &mut OnRow<'_>) -> anyhow::Result<()> {
+        let mut loaded = Ok(());
         self.0.scan_range(from, to, &mut |key, value| {
-            on_row(key, value).map_err(|error| error.to_string())?;
-            Ok(true)
+            loaded = on_row(key, value);
+            loaded.is_ok()
         })?;
-        Ok(())
+        loaded.map_err(|error| anyhow::anyhow!("a row could not be loaded: {error}"))
     }
 }
 

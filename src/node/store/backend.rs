@@ -35,7 +35,7 @@ pub trait Backend: Send + Sync + 'static {
 }
 
 /// Receives each row of a scan as key and value. Returning `false` stops the scan.
-pub type OnRow<'a> = dyn FnMut(&[u8], &[u8]) -> Result<bool, String> + 'a;
+pub type OnRow<'a> = dyn FnMut(&[u8], &[u8]) -> bool + 'a;
 
 /// An open store directory. In the method names, "merge" means compaction.
 pub trait Directory: Send + Sync {
@@ -53,7 +53,7 @@ pub trait Directory: Send + Sync {
         let mut found = None;
         self.scan(key, Some(&[key, &[0]].concat()), &mut |_, value| {
             found = Some(value.to_vec());
-            Ok(true)
+            true
         })?;
         Ok(found)
     }

@@ -64,9 +64,6 @@ pub enum Error {
     /// The store was closed or has stopped after an error. The text gives the reason.
     #[error("the store has stopped: {0}")]
     Stopped(String),
-    /// The caller's callback rejected a row during a scan.
-    #[error("a row could not be loaded: {0}")]
-    Row(String),
 }
 
 impl Error {

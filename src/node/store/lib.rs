@@ -19,7 +19,6 @@ mod heap;
 pub mod integrity;
 mod large_rows;
 pub mod limits;
-mod load;
 mod partition;
 pub mod point_reads;
 mod position;
@@ -57,7 +56,7 @@ pub use write_buffer::WriteBuffer;
 
 use pontoon_common::background::SimulatedLatency;
 
-use backend::Directory;
+use backend::{Directory, OnRow};
 use writer::{Reply, Request, Shared};
 
 /// Called when the store has failed permanently or was found corrupt. The node should then exit.
@@ -294,21 +293,17 @@ impl Store {
         self.call_blocking(|reply| Request::Install(from, reply))
     }
 
-    /// Reads all rows on disk with `threads` threads, and calls `on_row(part, key, value)` for
-    /// each. Blocks, and returns the number of rows.
-    ///
-    /// The ascending keys in `cuts` divide the rows into parts: part 0 ends before the first cut,
-    /// and part `i` starts at cut `i - 1`. One thread delivers each part, in key order. Use several
-    /// parts per thread to keep all threads busy.
+    /// Visits the rows on disk from `from` up to but excluding `to`, in ascending order. Blocks.
     ///
     /// # Errors
-    /// Returns [`Error::Damage`] if a checksum is wrong or a file is missing, and [`Error::Row`] if
-    /// `on_row` fails.
-    pub fn load<F>(&self, threads: usize, cuts: &[Vec<u8>], on_row: F) -> Result<u64, Error>
-    where
-        F: Fn(usize, &[u8], &[u8]) -> Result<(), String> + Sync,
-    {
-        load::load(&*self.shared.db()?, threads, cuts, on_row)
+    /// Fails if the store has stopped, or if its files are corrupt or unreadable.
+    pub fn scan_range(
+        &self,
+        from: &[u8],
+        to: Option<&[u8]>,
+        on_row: &mut OnRow<'_>,
+    ) -> Result<(), Error> {
+        self.shared.db()?.scan(from, to, on_row)
     }
 
     /// Reads the value of the row `key` from disk. Changes that are still queued are not visible.
@@ -325,19 +320,9 @@ impl Store {
         self.shared.db()?.scan(prefix, None, &mut |key, value| {
             let name = key.strip_prefix(prefix);
             found.extend(name.map(|name| (name.to_vec(), value.to_vec())));
-            Ok(name.is_some())
+            name.is_some()
         })?;
         Ok(found)
-    }
-
-    /// Returns split keys that divide the rows on disk into parts of similar size, for
-    /// [`Store::load`]. A split key may fall between any two rows, so the caller must move any that
-    /// separates rows that have to be loaded together.
-    ///
-    /// # Errors
-    /// Fails if the store has stopped, or if the backend reports an I/O error.
-    pub fn cuts(&self) -> Result<Vec<Vec<u8>>, Error> {
-        self.shared.db()?.cuts()
     }
 
     /// The total size of the live files in bytes, or 0 if the store has stopped.

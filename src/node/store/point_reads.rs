@@ -55,8 +55,7 @@ impl Store {
     /// two are equal, they must be a [`Tuning::prefix`].
     ///
     /// # Errors
-    /// Fails if the store has stopped, if its files are corrupt or unreadable, or if `on_row`
-    /// fails.
+    /// Fails if the store has stopped, or if its files are corrupt or unreadable.
     pub fn scan_prefixes(
         &self,
         first: &[u8],
@@ -66,8 +65,9 @@ impl Store {
         self.shared.db()?.scan_prefixes(first, last, on_row)
     }
 
-    /// Like [`Store::cuts`], for the rows that start with `prefix`. It does not read the indexes of
-    /// the other rows' files.
+    /// Returns split keys that divide the rows on disk that start with `prefix` into parts of
+    /// similar size. A split key may fall between any two rows, so the caller must move any that
+    /// separates rows that have to be loaded together.
     ///
     /// # Errors
     /// Fails if the store has stopped.

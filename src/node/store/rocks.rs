@@ -349,7 +349,7 @@ impl Db {
         let mut rows = self.db.raw_iterator_opt(read_options);
         rows.seek(from);
         while let Some((key, value)) = rows.item() {
-            if !on_row(key, value).map_err(Error::Row)? {
+            if !on_row(key, value) {
                 return Ok(());
             }
             step();

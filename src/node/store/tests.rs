@@ -17,7 +17,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use proptest::prelude::*;
 
-use super::rocks::Db;
+use super::rocks::{Db, FIRST_ROW};
 use super::*;
 
 type Model = BTreeMap<Vec<u8>, Vec<u8>>;
@@ -105,23 +105,19 @@ fn submit(store: &Store, indexes: std::ops::RangeInclusive<u64>) {
     }
 }
 
-fn collect(
-    load: impl FnOnce(&(dyn Fn(usize, &[u8], &[u8]) -> Result<(), String> + Sync)) -> Result<u64, Error>,
-) -> Model {
-    let rows = parking_lot::Mutex::new(Model::new());
-    let count = load(&|_, key, value| {
-        let seen = rows.lock().insert(key.to_vec(), value.to_vec());
+fn collect(scan: impl FnOnce(&mut OnRow<'_>) -> Result<(), Error>) -> Model {
+    let mut rows = Model::new();
+    scan(&mut |key, value| {
+        let seen = rows.insert(key.to_vec(), value.to_vec());
         assert!(seen.is_none(), "a row came twice");
-        Ok(())
+        true
     })
     .unwrap();
-    let rows = rows.into_inner();
-    assert_eq!(rows.len() as u64, count);
     rows
 }
 
 fn rows_of(store: &Store) -> Model {
-    collect(|on_row| store.load(2, &[b"key:0500".to_vec(), b"key:1".to_vec()], on_row))
+    collect(|on_row| store.scan_range(&FIRST_ROW, None, on_row))
 }
 
 /// The rows of a checkpoint, read from a copy, since opening it for writing changes it.
@@ -133,7 +129,7 @@ fn rows_in(dir: &Path) -> Model {
         fs::copy(file.path(), copy.join(file.file_name())).unwrap();
     }
     let (db, _) = Db::open(&copy).unwrap();
-    let rows = collect(|on_row| load::load(&db, 1, &[], on_row));
+    let rows = collect(|on_row| db.scan(&FIRST_ROW, None, on_row));
     drop(db);
     fs::remove_dir_all(copy).unwrap();
     rows
@@ -208,7 +204,7 @@ fn flushed_rows_survive_reopening() {
     store.close().unwrap();
     assert!(matches!(store.flush_blocking(), Err(Error::Stopped(_))));
     assert!(matches!(
-        store.load(1, &[], |_, _, _| Ok(())),
+        store.scan_range(&FIRST_ROW, None, &mut |_, _| true),
         Err(Error::Stopped(_))
     ));
 }
@@ -546,14 +542,16 @@ fn loading_a_corrupt_run_fails() {
     fs::write(&table, bytes).unwrap();
 
     let damage = match Store::open(options(temp.path()), Box::new(|_| {})) {
-        Ok((store, _)) => store.load(2, &[], |_, _, _| Ok(())).unwrap_err(),
+        Ok((store, _)) => store
+            .scan_range(&FIRST_ROW, None, &mut |_, _| true)
+            .unwrap_err(),
         Err(error) => error,
     };
     assert!(damage.is_damage(), "{damage}");
 }
 
 #[test]
-fn a_load_delivers_each_row_once_with_its_part() {
+fn a_scan_delivers_each_row_of_its_range_once() {
     let temp = tempfile::tempdir().unwrap();
     let (store, _) = open(temp.path());
     for index in 1..=20_000u32 {
@@ -566,31 +564,26 @@ fn a_load_delivers_each_row_once_with_its_part() {
     }
     store.flush_blocking().unwrap();
 
-    let cuts: Vec<Vec<u8>> = [1, 64, 65, 130, 200, 255]
-        .iter()
-        .map(|&b| vec![1, b])
-        .collect();
-    for threads in [1, 2, 5] {
-        let seen = parking_lot::Mutex::new(BTreeMap::new());
-        let rows = store
-            .load(threads, &cuts, |part, key, _| {
-                assert!(part == 0 || key >= cuts[part - 1].as_slice());
-                assert!(part == cuts.len() || key < cuts[part].as_slice());
-                assert_eq!(seen.lock().insert(key.to_vec(), part), None);
-                Ok(())
-            })
-            .unwrap();
-        assert_eq!(rows, 20_000);
-        assert_eq!(seen.lock().len(), 20_000);
-
-        let calls = AtomicUsize::new(0);
-        let refused = store.load(threads, &cuts, |_, _, _| {
-            calls.fetch_add(1, Ordering::Relaxed);
-            Err("no".into())
-        });
-        assert!(matches!(refused, Err(Error::Row(why)) if why == "no"));
-        assert!(calls.into_inner() <= threads);
+    let bounds = [0, 1, 64, 65, 130, 200, 255].map(|byte| vec![1, byte]);
+    let mut count = 0;
+    for (part, from) in bounds.iter().enumerate() {
+        let to = bounds.get(part + 1);
+        let rows = collect(|on_row| store.scan_range(from, to.map(Vec::as_slice), on_row));
+        assert!(
+            rows.keys()
+                .all(|key| key >= from && to.is_none_or(|to| key < to))
+        );
+        count += rows.len();
     }
+    assert_eq!(count, 20_000);
+
+    let mut calls = 0;
+    let mut stop = |_: &[u8], _: &[u8]| {
+        calls += 1;
+        false
+    };
+    store.scan_range(&FIRST_ROW, None, &mut stop).unwrap();
+    assert_eq!(calls, 1);
 }
 
 #[test]
@@ -710,7 +703,7 @@ proptest! {
                 Change::Range(from, to) => rows.delete_range(&[from], &[to]),
                 Change::Flush => {
                     store.flush_blocking().unwrap();
-                    prop_assert_eq!(&collect(|on_row| store.load(1, &[], on_row)), &model);
+                    prop_assert_eq!(&rows_of(&store), &model);
                 }
             }
             apply(&mut model, &rows);
@@ -720,6 +713,6 @@ proptest! {
         store.close().unwrap();
         drop(store);
         let (store, _) = open(temp.path());
-        prop_assert_eq!(collect(|on_row| store.load(2, &[vec![30]], on_row)), model);
+        prop_assert_eq!(rows_of(&store), model);
     }
 }

@@ -4,7 +4,6 @@
 //! wall time and of CPU time, including compaction, and the time to load the rows.
 
 use std::path::Path;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use pontoon_store::{Options, Position, Store, WriteBatch};
@@ -122,23 +121,20 @@ fn main() -> anyhow::Result<()> {
     measure("overwrite", total, &mut |random| (random >> 20) % 1_000_000)?;
     drop(store);
 
-    for threads in [1, 2] {
-        let started = Instant::now();
-        let (store, _) = Store::open(options.clone(), fatal())?;
-        let opened = started.elapsed();
+    let started = Instant::now();
+    let (store, _) = Store::open(options, fatal())?;
+    let opened = started.elapsed();
 
-        let sum = AtomicU64::new(0);
-        let cuts: Vec<Vec<u8>> = (1..16u8).map(|i| vec![1, 0, 0, i * 16]).collect();
-        let rows = store.load(threads, &cuts, |_, key, value| {
-            sum.fetch_add(u64::from(key[4]) + u64::from(value[0]), Ordering::Relaxed);
-            Ok(())
-        })?;
-        println!(
-            "load with {threads}: {rows} rows, open {:.0} ms, all {:.0} ms; resident {} MiB",
-            opened.as_secs_f64() * 1e3,
-            started.elapsed().as_secs_f64() * 1e3,
-            resident_mib()
-        );
-    }
+    let mut rows = 0u64;
+    store.scan_range(&[1], None, &mut |_, _| {
+        rows += 1;
+        true
+    })?;
+    println!(
+        "load: {rows} rows, open {:.0} ms, all {:.0} ms; resident {} MiB",
+        opened.as_secs_f64() * 1e3,
+        started.elapsed().as_secs_f64() * 1e3,
+        resident_mib()
+    );
     Ok(())
 }

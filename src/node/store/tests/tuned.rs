@@ -10,10 +10,7 @@ const TUNING: Tuning = Tuning {
 };
 
 fn scan(store: &Store, first: &[u8], last: &[u8]) -> Model {
-    let mut rows = Model::new();
-    let mut on_row = |key: &[u8], value: &[u8]| Ok(rows.insert(key.into(), value.into()).is_none());
-    store.scan_prefixes(first, last, &mut on_row).unwrap();
-    rows
+    collect(|on_row| store.scan_prefixes(first, last, on_row))
 }
 
 fn assert_reads(store: &Store, model: &Model) {
@@ -46,7 +43,7 @@ fn files_of_both_tunings_are_read_in_either() {
 
     let model = model_at(4000);
     assert_reads(&store, &model);
-    assert_eq!(collect(|on_row| store.load(2, &[], on_row)), model);
+    assert_eq!(rows_of(&store), model);
     store.close().unwrap();
     drop(store);
 
