@@ -105,11 +105,6 @@ impl Manual {
         self.boot.fetch_add(ms, Ordering::SeqCst);
         self.wall.fetch_add(ms, Ordering::SeqCst);
     }
-
-    /// Sets the wall clock, possibly to an earlier time.
-    pub fn set_wall_ms(&self, ms: u64) {
-        self.wall.store(ms, Ordering::SeqCst);
-    }
 }
 
 impl Source for Manual {
@@ -144,12 +139,10 @@ mod tests {
     }
 
     #[test]
-    fn a_manual_clock_can_be_advanced_and_set() {
+    fn a_manual_clock_can_be_advanced() {
         let source = Manual::new(10, 100);
         let clock = Clock::new(source.clone());
         source.advance(5);
         assert_eq!((clock.boottime_ms(), clock.wall_ms()), (15, 105));
-        source.set_wall_ms(1);
-        assert_eq!((clock.boottime_ms(), clock.wall_ms()), (15, 1));
     }
 }

@@ -12,7 +12,7 @@ mod timestamp;
 mod words;
 
 pub use quantity::{
-    BYTE, DAY, GIB, HOUR, KIB, MIB, MILLISECOND, MINUTE, SECOND, days, duration, mebibytes,
+    BYTE, DAY, HOUR, KIB, MIB, MILLISECOND, MINUTE, SECOND, days, duration, mebibytes,
     milliseconds, number, seconds, size,
 };
 pub use text::{decode, line_at, read_password, read_text, read_token, trim, trim_path};

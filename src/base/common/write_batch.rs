@@ -227,15 +227,6 @@ impl WriteBatch {
         crate::prefetch::prefetch(&row[..row.len().min(LEN_MAX)]);
     }
 
-    /// Like [`Self::prefetch`], but reads the memory. Kept only for compatibility with the public
-    /// API of earlier releases.
-    pub fn first_bytes(&self, offset: usize) -> u8 {
-        const CACHE_LINE: usize = 64;
-        const LINES: usize = 3;
-        let lines = self.bytes[offset..].iter().step_by(CACHE_LINE).take(LINES);
-        lines.fold(0, |seen, byte| seen ^ byte)
-    }
-
     #[inline]
     fn read(&self, offset: usize) -> (RowOp<'_>, usize) {
         let header = &self.bytes[offset..offset + HEADER_LEN];

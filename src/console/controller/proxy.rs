@@ -51,17 +51,6 @@ pub struct ClientAddress {
     pub may_be_shared: bool,
 }
 
-impl ClientAddress {
-    /// The address of a single client.
-    pub fn exact(ip: IpAddr) -> ClientAddress {
-        ClientAddress {
-            ip,
-            is_shared: false,
-            may_be_shared: false,
-        }
-    }
-}
-
 impl Options {
     /// Validates the values of `--public-url` and `--trusted-proxy`.
     ///

@@ -272,14 +272,6 @@ impl Catalog {
         clouds.flat_map(|cloud| cloud.regions.iter().map(move |region| (cloud, region)))
     }
 
-    /// The price of `plan` in the service's region.
-    pub fn price<'a>(&'a self, plan: &'a Plan, service: &Service) -> &'a str {
-        let place = self.region(&service.cloud, &service.region);
-        place.map_or(plan.price.as_str(), |(cloud, region)| {
-            plan.price_in(cloud, region)
-        })
-    }
-
     /// Looks up a release by its exact ID.
     pub fn release(&self, id: &str) -> Option<&Release> {
         self.releases.iter().find(|r| r.id == id)

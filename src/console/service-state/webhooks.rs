@@ -171,18 +171,6 @@ impl Hooks {
         Hooks::new(targets, secret.as_deref())
     }
 
-    /// Like [`Hooks::start`], but the requests are not signed.
-    ///
-    /// # Errors
-    /// Fails if a URL is invalid.
-    pub fn begin(urls: &[String]) -> anyhow::Result<Hooks> {
-        let options = Options {
-            urls: urls.to_vec(),
-            ..Options::default()
-        };
-        Hooks::new(options.targets()?, None)
-    }
-
     fn new(targets: Vec<(Webhook, Url)>, secret: Option<&str>) -> anyhow::Result<Hooks> {
         let mut hooks = Hooks::default();
         if targets.is_empty() {

@@ -72,16 +72,6 @@ impl Keyspace {
             .collect()
     }
 
-    /// Whether a key is a hash with a field that has expired but is not yet deleted.
-    pub fn has_due_fields(&self, db: u32, key: &[u8], now_ms: u64) -> bool {
-        let first = self.indexed_hashes(db).and_then(Hashes::first);
-        first.is_some_and(|(at, _)| *at <= now_ms)
-            && self
-                .key(db, key)
-                .and_then(|key| key.earliest_field_expiry())
-                .is_some_and(|at| self.is_past(at, now_ms))
-    }
-
     /// Delays the expiry of every field of the selected keys of a database.
     pub(super) fn shift_field_expiry(
         &mut self,

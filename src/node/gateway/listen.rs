@@ -100,20 +100,13 @@ struct State {
 }
 
 impl Gateway {
-    /// Listens at `options.listen` and routes connections according to `topology`.
-    ///
-    /// # Errors
-    /// Fails if the address cannot be bound or a worker thread cannot be started.
-    pub fn start(options: Options, topology: watch::Receiver<Topology>) -> io::Result<Gateway> {
-        Gateway::start_with_replica(options, None, topology)
-    }
-
-    /// Like [`Gateway::start`], with a second listener at `replica` that routes to the standbys.
+    /// Listens at `options.listen` and routes connections according to `topology`. A second
+    /// listener at `replica` routes to the standbys.
     ///
     /// # Errors
     /// Fails if an address cannot be bound or a worker thread cannot be started. A bind error
     /// includes the address.
-    pub fn start_with_replica(
+    pub fn start(
         options: Options,
         replica: Option<SocketAddr>,
         topology: watch::Receiver<Topology>,
@@ -181,7 +174,8 @@ impl Gateway {
 
     /// The number of open connections, including those that wait for a primary.
     #[must_use]
-    pub fn connections(&self) -> usize {
+    #[cfg(test)]
+    pub(crate) fn connections(&self) -> usize {
         self.state.connections.load(Ordering::Relaxed)
     }
 }

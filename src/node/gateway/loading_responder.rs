@@ -48,19 +48,11 @@ impl Drop for LoadingResponder {
 }
 
 impl LoadingResponder {
-    /// Listens with the service's certificate. Replies include the text of the file `progress`.
+    /// Listens with the service's certificate, and disconnects clients that are not on the
+    /// allow-list. Replies include the text of the file `progress`.
     ///
     /// # Errors
     /// Fails if the certificate cannot be read or the address cannot be bound.
-    pub async fn start(
-        addr: SocketAddr,
-        pair: Pair,
-        progress: PathBuf,
-    ) -> anyhow::Result<LoadingResponder> {
-        LoadingResponder::start_for(Allow::default(), addr, pair, progress).await
-    }
-
-    /// Like [`LoadingResponder::start`], but disconnects clients that are not on the allow-list.
     pub async fn start_for(
         allow: Allow,
         addr: SocketAddr,
@@ -181,7 +173,9 @@ mod tests {
         assert_eq!(reply.replace(", 3 of 7 MiB are read", ""), plain_reply);
 
         let pair = Pair { cert, key };
-        let responder = LoadingResponder::start(addr, pair, progress).await.unwrap();
+        let responder = LoadingResponder::start_for(Allow::default(), addr, pair, progress)
+            .await
+            .unwrap();
         let roots = tls::files::roots(&ca.cert_path()).unwrap();
         let config = tls::trusting(roots).unwrap();
         let connector = tokio_rustls::TlsConnector::from(Arc::new(config));

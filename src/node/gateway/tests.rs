@@ -39,6 +39,7 @@ fn start(topology: Topology, options: Options) -> (Gateway, watch::Sender<Topolo
             threads: 2,
             ..options
         },
+        None,
         receiver,
     )
     .unwrap();
@@ -512,7 +513,7 @@ fn start_with_replica(topology: Topology) -> (Gateway, watch::Sender<Topology>) 
     let (sender, receiver) = watch::channel(topology);
     let options = Options::default();
     let replica = Some(options.listen);
-    let gateway = Gateway::start_with_replica(options, replica, receiver).unwrap();
+    let gateway = Gateway::start(options, replica, receiver).unwrap();
     (gateway, sender)
 }
 
@@ -561,7 +562,7 @@ async fn a_replica_address_that_is_in_use_is_named() {
     let other = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let taken = other.local_addr().unwrap();
     let topology = watch::channel(Topology::default()).1;
-    let started = Gateway::start_with_replica(Options::default(), Some(taken), topology);
+    let started = Gateway::start(Options::default(), Some(taken), topology);
     let error = started.err().unwrap();
     assert_eq!(error.kind(), std::io::ErrorKind::AddrInUse);
     assert!(error.to_string().contains(&taken.to_string()), "{error}");

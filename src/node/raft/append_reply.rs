@@ -25,11 +25,6 @@ impl AppendReply {
         *self == AppendReply::Success
     }
 
-    /// Whether the follower's log does not match the leader's.
-    pub fn is_conflict(&self) -> bool {
-        *self == AppendReply::Conflict
-    }
-
     /// Returns the result of `request`, or `None` if this cannot be a reply to it: a request that
     /// starts at the beginning of the log cannot conflict.
     pub(crate) fn into_result(

@@ -263,12 +263,6 @@ impl Lease {
         expires_at_ms != 0 && self.clock.boottime_ms() < expires_at_ms
     }
 
-    /// Like [`Lease::valid`], but at the boot-clock time `now_ms`. The caller must take that time
-    /// after reading the data.
-    pub fn valid_at(&self, now_ms: u64) -> bool {
-        never_expires() || now_ms < self.expires_at_ms.load(Ordering::Acquire)
-    }
-
     /// Whether the lease is invalid only because the followers' replies are late. Unlike a revoked
     /// or suspended lease, it is renewed when they arrive.
     pub(crate) fn awaits_renewal(&self) -> bool {
@@ -286,7 +280,8 @@ impl Lease {
     }
 
     /// The milliseconds until the lease expires, or 0 if it is invalid.
-    pub fn remaining_ms(&self) -> u64 {
+    #[cfg(test)]
+    pub(crate) fn remaining_ms(&self) -> u64 {
         self.expires_at_ms
             .load(Ordering::Acquire)
             .saturating_sub(self.clock.boottime_ms())
@@ -512,9 +507,9 @@ mod tests {
         let (clock, lease) = lease();
         lease.begin(2, &members(1, &[&[1]]));
         clock.advance(1_000_000_000);
-        assert!(lease.valid() && lease.valid_at(u64::MAX - 1));
+        assert!(lease.valid() && lease.is_sole_voter());
         lease.revoke();
-        assert!(!lease.valid() && !lease.valid_at(0));
+        assert!(!lease.valid() && !lease.is_sole_voter());
     }
 
     #[test]

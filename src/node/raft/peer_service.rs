@@ -367,7 +367,8 @@ impl<R: RaftHandle> Service<R> {
     }
 
     /// The progress of the snapshot that is being received, or `None` while there is none.
-    pub fn receiving(&self) -> Arc<Mutex<Option<Arc<Progress>>>> {
+    #[cfg(test)]
+    pub(crate) fn receiving(&self) -> Arc<Mutex<Option<Arc<Progress>>>> {
         self.progress.clone()
     }
 }

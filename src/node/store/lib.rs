@@ -42,7 +42,7 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use tokio::sync::{oneshot, watch};
+use tokio::sync::oneshot;
 
 pub use self::backend::Backend;
 pub use error::Error;
@@ -220,7 +220,8 @@ impl Store {
     }
 
     /// Subscribes to changes of [`Store::durable`].
-    pub fn watch_durable(&self) -> watch::Receiver<Option<Position>> {
+    #[cfg(test)]
+    pub(crate) fn watch_durable(&self) -> tokio::sync::watch::Receiver<Option<Position>> {
         self.shared.durable.subscribe()
     }
 

@@ -207,7 +207,7 @@ pub(super) fn run(args: Args) -> anyhow::Result<ExitStatus> {
         .build()?;
     runtime.block_on(async {
         let watch = Watcher::start(credentials, nodes, false);
-        let mut gateway = Gateway::start_with_replica(options, args.replica_listen, watch.view())
+        let mut gateway = Gateway::start(options, args.replica_listen, watch.view())
             .context("cannot start the gateway")?;
         join_shards(
             &mut gateway,

@@ -14,8 +14,6 @@ pub const BYTE: u64 = 1;
 pub const KIB: u64 = 1 << 10;
 /// 1024 KiB.
 pub const MIB: u64 = 1 << 20;
-/// 1024 MiB.
-pub const GIB: u64 = 1 << 30;
 
 /// One millisecond, as a unit for [`duration`].
 pub const MILLISECOND: Duration = Duration::from_millis(1);
@@ -215,7 +213,7 @@ mod tests {
 
         assert_eq!(size("1.5kb", BYTE), Ok(1536));
         assert_eq!(size("100 bytes", BYTE), Ok(100));
-        assert_eq!(size("2TB", GIB), Ok(2048));
+        assert_eq!(size("2TB", 1024 * MIB), Ok(2048));
         assert_eq!(mebibytes("1.2GB"), Ok(1228));
         assert_eq!(mebibytes("0GB"), Ok(0));
     }

@@ -82,7 +82,7 @@ pub async fn connect_buffered(
 ) -> std::io::Result<BufferedStream> {
     let socket = BufReader::with_capacity(crate::limits::PEER_READ_LEN, tcp);
     let Some(target) = target else {
-        return Ok(credentials.connect_to_any(socket, alpn).await?.0);
+        return Ok(credentials.connect_any(socket, alpn).await?.0);
     };
     let name = Identity::Node(target).dns_name(&credentials.cluster);
     credentials.connect_as(&name, socket, alpn).await
@@ -203,15 +203,7 @@ impl Credentials {
 
     /// Like [`Credentials::connect`], but accepts any node of the cluster and returns its id. Admin
     /// clients use this when they know only an address.
-    pub async fn connect_any(
-        &self,
-        tcp: TcpStream,
-        alpn: &'static [u8],
-    ) -> std::io::Result<(tokio_rustls::client::TlsStream<TcpStream>, u64)> {
-        self.connect_to_any(tcp, alpn).await
-    }
-
-    async fn connect_to_any<S: AsyncRead + AsyncWrite + Unpin>(
+    pub(super) async fn connect_any<S: AsyncRead + AsyncWrite + Unpin>(
         &self,
         tcp: S,
         alpn: &'static [u8],

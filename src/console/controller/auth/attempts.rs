@@ -95,7 +95,11 @@ mod tests {
     use crate::testing::console;
 
     fn local() -> ClientAddress {
-        ClientAddress::exact([127, 0, 0, 1].into())
+        ClientAddress {
+            ip: [127, 0, 0, 1].into(),
+            is_shared: false,
+            may_be_shared: false,
+        }
     }
 
     fn proxy() -> ClientAddress {

@@ -62,16 +62,6 @@ impl Operations {
         Ok(password)
     }
 
-    /// Changes a member's role. A demotion signs them out and revokes their tokens.
-    ///
-    /// # Errors
-    /// Fails if the caller lacks permission, there is no such member, or no administrator would
-    /// remain.
-    pub fn set_role(&self, name: &str, role: Role) -> Result<(), Error> {
-        self.set_access(name, Some(role), TokenPolicy::Revoke)
-            .map(drop)
-    }
-
     /// Changes a member's role, or removes them if `role` is `None`. If that reduces their access,
     /// they are signed out and `policy` is applied to their tokens.
     pub fn set_access(
@@ -170,15 +160,6 @@ impl Operations {
         denied_as_conflict(store.set_password(&self.who.org, &self.who.name, &hash, session)?)?;
         self.note(None, "members", "own password changed");
         Ok(())
-    }
-
-    /// Removes a member, signs them out and revokes their tokens.
-    ///
-    /// # Errors
-    /// Fails if the caller lacks permission, there is no such member, or no administrator would
-    /// remain.
-    pub fn remove_member(&self, name: &str) -> Result<(), Error> {
-        self.set_access(name, None, TokenPolicy::Revoke).map(drop)
     }
 
     /// Looks up a member, and checks that the caller may manage members.

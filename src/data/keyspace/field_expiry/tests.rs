@@ -155,7 +155,12 @@ fn a_shift_delays_each_field_once() {
     rows.write(effects.rows);
     let keyspace = rows.load(&keyspace);
     assert_eq!(times(&keyspace, 0, KEY), [Some(101), Some(102), Some(0)]);
-    assert!(!keyspace.has_due_fields(0, KEY, 100) && keyspace.has_due_fields(0, KEY, 101));
+    assert!(keyspace.due_hashes(100, usize::MAX).is_empty());
+    assert!(
+        keyspace
+            .due_hashes(101, usize::MAX)
+            .contains(&(0, KEY.to_vec()))
+    );
 }
 
 #[test]

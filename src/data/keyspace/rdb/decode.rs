@@ -85,7 +85,10 @@ pub(super) fn type_name(kind: u8) -> Option<&'static str> {
         | kind::HASH_ZIPMAP
         | kind::HASH_ZIPLIST
         | kind::HASH_LISTPACK
-        | kind::HASH_EXPIRING_OLD..=kind::HASH_LISTPACK_EXPIRING => "hash",
+        | kind::HASH_EXPIRING_OLD
+        | kind::HASH_LISTPACK_EXPIRING_OLD
+        | kind::HASH_EXPIRING
+        | kind::HASH_LISTPACK_EXPIRING => "hash",
         kind::ZSET | kind::ZSET_2 | kind::ZSET_ZIPLIST | kind::ZSET_LISTPACK => "zset",
         kind::STREAM | kind::STREAM_2 | kind::STREAM_3 | kind::STREAM_4 | kind::STREAM_5 => {
             "stream"

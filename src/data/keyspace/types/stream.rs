@@ -410,10 +410,6 @@ impl Stream {
         self.groups.insert(name.into(), group);
     }
 
-    pub fn remove_group(&mut self, name: &[u8]) -> Option<Group> {
-        self.take_group(name).map(|g| g.group)
-    }
-
     pub(crate) fn take_group(&mut self, name: &[u8]) -> Option<Box<OrderedGroup>> {
         let group = self.groups.remove(name)?;
         self.consumers -= group.group.consumers.len();
@@ -737,7 +733,7 @@ mod tests {
         let (_, pending) = stream.remove_consumer(b"g", b"d").expect("created above");
         assert_eq!(pending.len(), 1);
         assert!(stream.remove_pending(b"g", 1).is_none());
-        stream.remove_group(b"g");
+        stream.take_group(b"g");
         assert_eq!(stream.heap_bytes(), 0);
     }
 
@@ -773,7 +769,7 @@ mod tests {
         assert_eq!(pending.len(), 3);
         assert!(stream.released(b"g").eq([1, 3, 2]));
 
-        let group = stream.remove_group(b"g").expect("created above");
+        let group = stream.take_group(b"g").expect("created above").group;
         assert!(!stream.has_released());
         stream.put_group(b"g", group);
         assert!(stream.has_released() && stream.is_released(b"g", 1));

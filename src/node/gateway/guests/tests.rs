@@ -27,7 +27,7 @@ fn start(number: u8, directory: &Path) -> (Gateway, watch::Sender<Topology>) {
         ..Options::default()
     };
     let (sender, receiver) = watch::channel(Topology::default());
-    let mut gateway = Gateway::start(options, receiver).unwrap();
+    let mut gateway = Gateway::start(options, None, receiver).unwrap();
     join_shards(&mut gateway, directory.into());
     (gateway, sender)
 }
