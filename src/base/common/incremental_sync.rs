@@ -37,14 +37,6 @@ impl IncrementalSyncWriter {
         }
         Ok(due)
     }
-
-    /// Syncs the file's data and metadata.
-    ///
-    /// # Errors
-    /// Fails if the file cannot be synced.
-    pub fn sync_all(&self) -> io::Result<()> {
-        self.file.sync_all()
-    }
 }
 
 impl Write for IncrementalSyncWriter {

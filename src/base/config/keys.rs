@@ -255,12 +255,6 @@ fn wildcard_addr(port: u16) -> SocketAddr {
 }
 
 impl Node {
-    /// The client limit: 4 per MiB of memory, and at least 10,000.
-    #[must_use]
-    pub fn maxclients(&self) -> u64 {
-        maxclients(self.memory_mib)
-    }
-
     /// The memory limit of the data set, in bytes.
     #[must_use]
     pub fn maxmemory(&self) -> u64 {

@@ -420,17 +420,30 @@ fn maxclients_and_maxmemory_follow_the_memory_size() {
         memory_mib: mib,
         ..Node::default()
     };
-    assert_eq!(with(1024).maxclients(), 10_000);
-    assert_eq!(with(2500).maxclients(), 10_000);
-    assert_eq!(with(4096).maxclients(), 16_384);
+    assert_eq!(crate::maxclients(1024), 10_000);
+    assert_eq!(crate::maxclients(2500), 10_000);
+    assert_eq!(crate::maxclients(4096), 16_384);
     // A standby must be able to forward every client, even with the largest plan.
-    assert!(with(256 * 1024).maxclients() <= pontoon_common::limits::RELAYS_MAX as u64);
+    assert!(crate::maxclients(256 * 1024) <= pontoon_common::limits::RELAYS_MAX as u64);
     assert_eq!(with(1000).maxmemory(), 700 * 1024 * 1024);
 }
 
 #[test]
 fn every_policy_is_read_by_its_name() {
-    for policy in Eviction::ALL {
+    use Eviction::*;
+
+    for policy in [
+        Noeviction,
+        AllkeysLru,
+        AllkeysLfu,
+        AllkeysRandom,
+        VolatileLru,
+        VolatileLfu,
+        VolatileRandom,
+        VolatileTtl,
+        AllkeysS3fifo,
+        VolatileS3fifo,
+    ] {
         let node = load(&format!("maxmemory_policy = \"{}\"", policy.name()), &[]).unwrap();
         assert_eq!(node.maxmemory_policy, policy);
     }

@@ -135,20 +135,6 @@ pub enum Eviction {
 }
 
 impl Eviction {
-    /// All policies.
-    pub const ALL: [Eviction; 10] = [
-        Eviction::Noeviction,
-        Eviction::AllkeysLru,
-        Eviction::AllkeysLfu,
-        Eviction::AllkeysRandom,
-        Eviction::VolatileLru,
-        Eviction::VolatileLfu,
-        Eviction::VolatileRandom,
-        Eviction::VolatileTtl,
-        Eviction::AllkeysS3fifo,
-        Eviction::VolatileS3fifo,
-    ];
-
     /// The name that `CONFIG GET maxmemory-policy` returns.
     #[must_use]
     pub fn name(self) -> &'static str {

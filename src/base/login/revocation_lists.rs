@@ -4,8 +4,8 @@
 //! CA's new list lacks some of its earlier entries, those move to a list without a signature. Whole
 //! earlier lists would fill the setting within days, and nodes check no signature.
 //!
-//! Invariant: only [`remove`] and [`remove_before_adding`] return a text that lacks one of the
-//! current revocations.
+//! Invariant: only [`remove_before_adding`] returns a text that lacks one of the current
+//! revocations.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -149,18 +149,11 @@ pub fn add(current: &str, given: &str) -> Result<String, InvalidChange> {
 }
 
 /// Returns `current` without the revocations that the lines of `request` name. A line is `SERIAL`,
-/// `SERIAL CA` or `* CA`.
+/// `SERIAL CA` or `* CA`. The command may go on to add the lists in `given`.
 ///
 /// # Errors
-/// Fails if a line is invalid, names no revocation, or could mean those of several CAs.
-pub fn remove(current: &str, request: &str) -> Result<String, InvalidChange> {
-    remove_before_adding(current, request, None)
-}
-
-/// Like [`remove`], for a command that may go on to add the lists in `given`.
-///
-/// # Errors
-/// Also fails if `given` has no list of the CA in a line `* CA`, as after a failed download.
+/// Fails if a line is invalid, names no revocation, or could mean those of several CAs. Also fails
+/// if `given` has no list of the CA in a line `* CA`, as after a failed download.
 pub fn remove_before_adding(
     current: &str,
     request: &str,

@@ -575,20 +575,6 @@ impl Operations {
         self.browser().keys(id, db, pattern, cursor).await
     }
 
-    /// The first elements or bytes of a key's value.
-    ///
-    /// # Errors
-    /// Fails if the service has no primary, or there is no such key.
-    pub async fn value(
-        &self,
-        id: &str,
-        db: u32,
-        key: &str,
-    ) -> Result<Vec<(String, String)>, Error> {
-        let _permit = self.acquire_query_permit(id).await?;
-        self.browser().value(id, db, key).await
-    }
-
     /// The service's recent metric samples, oldest first.
     ///
     /// # Errors
@@ -710,12 +696,12 @@ mod tests {
             .acquire_many(permits)
             .await
             .unwrap();
-        assert!(own.value("s-1", 0, "k").now_or_never().is_none());
-        let refused = stranger.value("s-1", 0, "k").now_or_never();
+        assert!(own.keys("s-1", 0, "k", "0").now_or_never().is_none());
+        let refused = stranger.keys("s-1", 0, "k", "0").now_or_never();
         assert!(matches!(refused, Some(Err(Error::NoService(_)))));
 
         drop(others);
-        let result = own.value("s-1", 0, "k").await;
+        let result = own.keys("s-1", 0, "k", "0").await;
         assert!(matches!(result, Err(Error::Conflict(_))), "no primary");
     }
 

@@ -229,18 +229,8 @@ impl Record {
         Some(condition.since)
     }
 
-    /// Records the `current` conditions by subject and returns the texts of the events that are
-    /// due. Subjects that are missing from `current` are forgotten.
-    pub fn update(
-        &mut self,
-        at: Instant,
-        current: &BTreeMap<Subject, BTreeMap<Kind, String>>,
-    ) -> Vec<String> {
-        let reports = self.take_reports(at, current);
-        reports.into_iter().map(|report| report.text).collect()
-    }
-
-    /// Like [`Record::update`], but returns each event's structured details along with its text.
+    /// Records the `current` conditions by subject and returns the events that are due. Subjects
+    /// that are missing from `current` are forgotten.
     pub(crate) fn take_reports(
         &mut self,
         at: Instant,
@@ -303,6 +293,18 @@ mod tests {
             wall_ms,
             sync_worst_us,
             ..StatusReply::default()
+        }
+    }
+
+    impl Record {
+        /// The texts of the events that are due.
+        fn update(
+            &mut self,
+            at: Instant,
+            current: &BTreeMap<Subject, BTreeMap<Kind, String>>,
+        ) -> Vec<String> {
+            let reports = self.take_reports(at, current);
+            reports.into_iter().map(|report| report.text).collect()
         }
     }
 

@@ -160,20 +160,6 @@ impl Plan {
         pontoon_config::maxclients(self.memory_mib.into())
     }
 
-    /// Describes the resource limits of a data node, such as `4 GiB memory, 2 CPUs, 24 GiB disk`.
-    pub fn size(&self) -> String {
-        let mut parts = vec![format!("{} memory", mib_text(self.memory_mib.into()))];
-        match self.cpu_percent {
-            0 => {}
-            100 => parts.push("1 CPU".into()),
-            percent => parts.push(format!("{} CPUs", percent as f64 / 100.0)),
-        }
-        if self.disk_mib > 0 {
-            parts.push(format!("{} disk", mib_text(self.disk_mib)));
-        }
-        parts.join(", ")
-    }
-
     /// The plan's price in a region. A region's price overrides its cloud's, which overrides the
     /// plan's.
     pub fn price_in<'a>(&'a self, cloud: &'a Cloud, region: &'a Region) -> &'a str {
@@ -218,14 +204,6 @@ impl Catalog {
     /// Fails if the file cannot be read or is invalid. The error names the file and the line.
     pub fn open(path: &Path, engines: Option<&Path>) -> anyhow::Result<Catalog> {
         read(path, engines).map(|(catalog, _)| catalog)
-    }
-
-    /// Validates the catalog, and the files that it names, as the console does when it starts.
-    ///
-    /// # Errors
-    /// As for [`Catalog::open`].
-    pub fn check(path: &Path, engines: Option<&Path>) -> anyhow::Result<()> {
-        read(path, engines).map(drop)
     }
 
     /// Returns the plans grouped by tier. Tiers, and the sizes within each, are in ascending order.
@@ -364,14 +342,16 @@ mod tests {
     fn each_tier_starts_with_its_original_size_and_reaches_64_gib() {
         let catalog = Catalog::open(Path::new("no such file"), None).unwrap();
         let tiers = catalog.tiers();
-        let smallest = tiers.iter().map(|sizes| (&*sizes[0].id, sizes[0].size()));
+        let smallest = tiers.iter().map(|sizes| {
+            let plan = sizes[0];
+            (&*plan.id, plan.memory_mib, plan.cpu_percent, plan.disk_mib)
+        });
         let expected = [
-            ("hobbyist", "256 MiB memory, 0.5 CPUs, 4 GiB disk"),
-            ("startup", "1 GiB memory, 1 CPU, 16 GiB disk"),
-            ("business", "1 GiB memory, 2 CPUs, 16 GiB disk"),
-            ("premium", "1 GiB memory, 2 CPUs, 16 GiB disk"),
+            ("hobbyist", 256, 50, 4 * 1024),
+            ("startup", 1024, 100, 16 * 1024),
+            ("business", 1024, 200, 16 * 1024),
+            ("premium", 1024, 200, 16 * 1024),
         ];
-        let expected = expected.map(|(id, size)| (id, size.to_string()));
         assert_eq!(smallest.collect::<Vec<_>>(), expected);
 
         for sizes in tiers {

@@ -136,10 +136,6 @@ impl VectorIndex {
         self.vector_count
     }
 
-    pub fn is_empty(&self) -> bool {
-        self.vector_count == 0
-    }
-
     /// The memory charged for vectors, their copies and links. Documents with equal vectors are
     /// each charged in full, so that every eviction lowers the total.
     pub fn bytes(&self) -> usize {

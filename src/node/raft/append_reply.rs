@@ -20,11 +20,6 @@ pub enum AppendReply {
 }
 
 impl AppendReply {
-    /// Whether the follower accepted the whole request.
-    pub fn is_success(&self) -> bool {
-        *self == AppendReply::Success
-    }
-
     /// Returns the result of `request`, or `None` if this cannot be a reply to it: a request that
     /// starts at the beginning of the log cannot conflict.
     pub(crate) fn into_result(

@@ -147,8 +147,7 @@ impl SnapshotDir {
         self
     }
 
-    /// A directory that is deleted when this value is dropped, unless [`SnapshotDir::keep`] is
-    /// called.
+    /// A directory that is deleted when this value is dropped.
     pub fn temporary(path: PathBuf) -> Self {
         Self {
             path,
@@ -170,7 +169,8 @@ impl SnapshotDir {
     }
 
     /// Cancels the deletion and returns the path. The caller then owns the directory.
-    pub fn keep(mut self) -> PathBuf {
+    #[cfg(test)]
+    pub(crate) fn keep(mut self) -> PathBuf {
         self.temporary = false;
         self.path.clone()
     }

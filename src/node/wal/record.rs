@@ -147,12 +147,7 @@ pub fn decode_head(bytes: &[u8], salt: u64, at: u32) -> Found {
 }
 
 /// Appends a record to `buf`, whose next byte goes to offset `at` of the segment. `head.len`,
-/// `crc` and `mask` are set here.
-pub fn encode(buf: &mut Vec<u8>, salt: u64, at: u32, head: Head, body: &[u8]) {
-    encode_with(buf, salt, at, head, body, None);
-}
-
-/// Like [`encode`], but `sealer` first encrypts and lengthens the body.
+/// `crc` and `mask` are set here. A `sealer` first encrypts and lengthens the body.
 pub(crate) fn encode_with(
     buf: &mut Vec<u8>,
     salt: u64,
@@ -285,7 +280,7 @@ mod tests {
 
     fn encode_record(at: u32, body: &[u8]) -> (Head, Vec<u8>) {
         let mut buf = Vec::new();
-        encode(&mut buf, 42, at, SAMPLE_HEADER, body);
+        encode_with(&mut buf, 42, at, SAMPLE_HEADER, body, None);
         assert_eq!(buf.len() as u32, stored_len(body.len() as u32));
         let Found::Head(header) = decode_head(&buf, 42, at) else {
             panic!("no head")

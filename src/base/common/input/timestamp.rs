@@ -59,11 +59,6 @@ impl Zone {
         })
     }
 
-    /// The canonical name, such as `UTC`, `UTC+01:00` or `Europe/Berlin`.
-    pub fn name(&self) -> &str {
-        &self.name
-    }
-
     fn fixed(text: &str) -> Option<Zone> {
         let digits = text.strip_prefix(['+', '-'])?;
         let (hours, minutes) = match digits.split_once(':') {

@@ -151,7 +151,7 @@ fn a_removal_takes_only_what_it_names() {
         ("0x2  our ca", &[3, 200], &[2, 4]),
         ("* Theirs", &[2, 3, 200], &[]),
     ] {
-        let rest = remove(&current, request).unwrap();
+        let rest = remove_before_adding(&current, request, None).unwrap();
         assert_eq!(ca.revoked(&rest), ours, "{request}");
         assert_eq!(other.revoked(&rest), theirs, "{request}");
     }
@@ -163,7 +163,9 @@ fn a_removal_takes_only_what_it_names() {
         ("*", "line 1 is invalid"),
         ("3\nall", "line 2 is invalid"),
     ] {
-        let error = remove(&current, request).unwrap_err().to_string();
+        let error = remove_before_adding(&current, request, None)
+            .unwrap_err()
+            .to_string();
         assert!(error.contains(expected), "{error}");
     }
 }
@@ -182,20 +184,22 @@ fn a_name_of_several_cas_is_refused_and_a_whole_name_selects_one() {
     let current = add(&one.list([2, 3]), &two.list([2, 4])).unwrap();
 
     for request in ["* Issuing CA", "2 Issuing CA"] {
-        let error = remove(&current, request).unwrap_err().to_string();
+        let error = remove_before_adding(&current, request, None)
+            .unwrap_err()
+            .to_string();
         assert!(error.contains("O=One, CN=Issuing CA"), "{error}");
         assert!(error.contains("O=Two, CN=Issuing CA"), "{error}");
     }
     assert!(matches!(
-        remove(&current, "2"),
+        remove_before_adding(&current, "2", None),
         Err(InvalidChange::Ambiguous(_))
     ));
 
-    let rest = remove(&current, "* O=Two, CN=Issuing CA").unwrap();
+    let rest = remove_before_adding(&current, "* O=Two, CN=Issuing CA", None).unwrap();
     assert_eq!(one.revoked(&rest), [2, 3]);
     assert!(two.revoked(&rest).is_empty());
 
-    let rest = remove(&current, "2 O=One, CN=Issuing CA").unwrap();
+    let rest = remove_before_adding(&current, "2 O=One, CN=Issuing CA", None).unwrap();
     assert_eq!(one.revoked(&rest), [3]);
     assert_eq!(two.revoked(&rest), [2, 4]);
 }
@@ -224,7 +228,7 @@ fn a_removal_ignores_letter_case_and_repeated_spaces() {
     let current = add(&ca.list([2, 3]), &Ca::new("ACME CA").list([2, 4])).unwrap();
 
     for request in ["2", "2 acme ca", "2 cn=Acme   CA"] {
-        let rest = remove(&current, request).unwrap();
+        let rest = remove_before_adding(&current, request, None).unwrap();
         assert_eq!(ca.revoked(&rest), [3, 4], "{request}");
     }
 }

@@ -103,13 +103,9 @@ impl Credentials {
         }))
     }
 
-    /// The cluster's id.
-    pub fn cluster(&self) -> &str {
-        &self.cluster
-    }
-
     /// The paths of this process's certificate and key.
-    pub fn pair(&self) -> &Pair {
+    #[cfg(test)]
+    pub(crate) fn pair(&self) -> &Pair {
         &self.files.pair
     }
 

@@ -28,15 +28,7 @@ impl Operations {
         self
     }
 
-    /// The members of the caller's organization.
-    ///
-    /// # Errors
-    /// Fails on a database error.
-    pub fn members(&self) -> Result<Vec<Member>, Error> {
-        Ok(self.console.store.members(&self.who.org)?)
-    }
-
-    /// Like [`Operations::members`], with how each member signs in.
+    /// The members of the caller's organization, with how each signs in.
     pub fn detailed_members(&self) -> Result<Vec<DetailedMember>, Error> {
         Ok(self.console.store.detailed_members(&self.who.org)?)
     }
@@ -205,16 +197,10 @@ impl Operations {
         });
     }
 
-    /// The API tokens of the caller's organization.
+    /// The API tokens of the caller's organization, with each token's owner and last use.
     ///
     /// # Errors
     /// Fails if the caller is not an administrator.
-    pub fn tokens(&self) -> Result<Vec<Token>, Error> {
-        self.may(Role::Admin)?;
-        Ok(self.console.store.tokens(&self.who.org)?)
-    }
-
-    /// Like [`Operations::tokens`], with each token's owner and last use.
     pub fn detailed_tokens(&self) -> Result<Vec<DetailedToken>, Error> {
         self.may(Role::Admin)?;
         Ok(self.console.store.detailed_tokens(&self.who.org)?)

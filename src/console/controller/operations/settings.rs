@@ -21,23 +21,11 @@ impl Operations {
         self.console.admin.settings.list(id).await
     }
 
-    /// Applies settings atomically. An allow-list that excludes `caller_ip` must be `confirmed`.
+    /// Applies settings atomically. A new allow-list must include `keep_allowed`.
     ///
     /// # Errors
-    /// Fails if a setting is invalid, or would lock the caller out without confirmation.
-    pub async fn set(
-        &self,
-        id: &str,
-        settings: &[(String, String)],
-        caller_ip: IpAddr,
-        confirmed: bool,
-    ) -> Result<(), Error> {
-        let keep_allowed = (!confirmed).then_some(caller_ip);
-        self.set_if_unchanged(id, settings, &[], keep_allowed).await
-    }
-
-    /// Like [`Operations::set`], but fails with a conflict if a setting in `expected` has neither
-    /// its expected nor its new value. A new allow-list must include `keep_allowed`.
+    /// Fails if a setting is invalid, or with a conflict if one in `expected` has neither its
+    /// expected nor its new value.
     pub async fn set_if_unchanged(
         &self,
         id: &str,

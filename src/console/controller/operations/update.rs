@@ -27,15 +27,11 @@ use super::{Operations, check_not_deleted};
 const STARTUP_TIMEOUT: Duration = Duration::from_secs(20);
 
 impl Operations {
-    /// Applies all requested changes, or none if any of them is refused.
+    /// Applies all requested changes, or none if any of them is refused. The caller will then
+    /// change to `next_shards`.
     ///
     /// # Errors
     /// Returns the error of the first change that is refused.
-    pub async fn change(&self, id: &str, change: &Change) -> Result<(), Error> {
-        self.change_toward(id, change, None).await
-    }
-
-    /// Like [`Operations::change`], for a caller that will then change to `next_shards`.
     pub async fn change_toward(
         &self,
         id: &str,
@@ -429,7 +425,10 @@ mod tests {
                 ..change()
             },
         ] {
-            operations.change("s-1", &invalid).await.unwrap_err();
+            operations
+                .change_toward("s-1", &invalid, None)
+                .await
+                .unwrap_err();
             assert_eq!(
                 console.services.service("s-1").unwrap(),
                 before,
@@ -437,7 +436,10 @@ mod tests {
             );
         }
 
-        operations.change("s-1", &change()).await.unwrap();
+        operations
+            .change_toward("s-1", &change(), None)
+            .await
+            .unwrap();
         let after = console.services.service("s-1").unwrap();
         assert_eq!((&*after.name, after.backup_hour), ("after", Some(3)));
 
@@ -447,7 +449,10 @@ mod tests {
             power: Some(Power::On),
             ..Change::default()
         };
-        operations.change("s-1", &invalid).await.unwrap_err();
+        operations
+            .change_toward("s-1", &invalid, None)
+            .await
+            .unwrap_err();
         assert_eq!(console.services.service("s-1").unwrap().name, "after");
     }
 }

@@ -269,10 +269,3 @@ pub(super) fn skip_key_metadata<R: Read>(input: &mut Input<R>) -> Result<bool, E
     }
     Ok(classes > 0)
 }
-
-/// Skips a module's value, and returns the name of its type.
-pub fn module<R: Read>(input: &mut Input<R>) -> Result<String, Error> {
-    let name = module::name(input.count()?);
-    module::skip_fields(input)?;
-    Ok(name)
-}

@@ -437,15 +437,10 @@ pub(super) fn start<W: Write>(
 }
 
 impl<W: Write> Writer<W> {
-    /// Writes the header and the auxiliary fields of a file in Redis 7.2's dialect.
+    /// Writes the header and the auxiliary fields of a file in a dialect.
     ///
     /// # Errors
     /// This and all other methods fail if writing to `out` fails.
-    pub fn new(out: W, aux_fields: &[(&str, &str)]) -> io::Result<Self> {
-        Writer::with_dialect(out, Dialect::Redis72, aux_fields)
-    }
-
-    /// Writes the header and the auxiliary fields of a file in a dialect.
     pub fn with_dialect(out: W, dialect: Dialect, aux_fields: &[(&str, &str)]) -> io::Result<Self> {
         start(out, dialect.into(), aux_fields)
     }

@@ -293,7 +293,8 @@ mod tests {
             (body(BLOOM_ID, &many), "MBbloom--", "size limit"),
         ] {
             let valid = body(JSON_ID, &[b"1"]);
-            let mut writer = Writer::new(Vec::new(), &[]).unwrap();
+            let mut writer =
+                Writer::with_dialect(Vec::new(), crate::rdb::Dialect::Redis72, &[]).unwrap();
             writer.key_opened(0, b"refused", &refused, 0).unwrap();
             writer.key_opened(0, b"valid", &valid, 0).unwrap();
             let file = writer.finish().unwrap();

@@ -277,7 +277,8 @@ fn files_round_trip() {
     let limits = Limits::default();
     let values = samples(&limits);
     let about = [("redis-ver", "7.2.6"), ("repl-stream-db", "3")];
-    let mut writer = Writer::new(Vec::new(), &about).unwrap();
+    let mut writer =
+        Writer::with_dialect(Vec::new(), crate::rdb::Dialect::Redis72, &about).unwrap();
     for (i, value) in values.iter().enumerate() {
         let db = i as u32 / 5;
         let expire_at = (i as u64 % 3) * 1_900_000_000_000;

@@ -40,10 +40,6 @@ impl<T> Chunked<T> {
         self.len
     }
 
-    pub fn is_empty(&self) -> bool {
-        self.len == 0
-    }
-
     /// The item at `index`; panics beyond the end.
     pub fn at(&self, index: usize) -> &T {
         &self.chunks[index / CHUNK_LEN][index % CHUNK_LEN]
@@ -114,11 +110,6 @@ impl<T> Chunked<T> {
         self.chunks.iter().flatten()
     }
 
-    /// All items, in order of index.
-    pub fn iter_mut(&mut self) -> impl Iterator<Item = &mut T> {
-        self.chunks.iter_mut().flatten()
-    }
-
     /// The heap bytes of the chunks, excluding the items' own allocations.
     pub fn heap_bytes(&self) -> usize {
         match self.chunks.first() {
@@ -160,6 +151,6 @@ mod tests {
         while let Some(item) = ours.pop() {
             assert_eq!(Some(item), model.pop());
         }
-        assert!(model.is_empty() && ours.is_empty());
+        assert_eq!((model.len(), ours.len()), (0, 0));
     }
 }

@@ -77,10 +77,6 @@ impl Hash {
         self.get_with_expiry(field).map(|(_, at)| at)
     }
 
-    pub fn contains(&self, field: &[u8]) -> bool {
-        self.get(field).is_some()
-    }
-
     /// Sets a field and clears its expiry time. Returns its old value, or `None` if it is new.
     pub fn set(&mut self, field: &[u8], value: &[u8], limits: &Limits) -> Option<Box<[u8]>> {
         if let Repr::Pack(pack) = &mut self.0 {
@@ -211,13 +207,8 @@ impl Hash {
             .chain(table.into_iter().flatten())
     }
 
-    /// Visits fields and values as [`super::Table::scan`] does. A packed hash is visited completely
-    /// in one call, which returns the final cursor 0.
-    pub fn scan(&self, cursor: u64, count: usize, mut visit: impl FnMut(&[u8], &[u8])) -> u64 {
-        self.scan_with_expiry(cursor, count, |field, value, _| visit(field, value))
-    }
-
-    /// Like [`Hash::scan`], with each field's expiry time.
+    /// Visits fields with their values and expiry times, as [`super::Table::scan`] does. A packed
+    /// hash is visited completely in one call, which returns the final cursor 0.
     pub fn scan_with_expiry(
         &self,
         cursor: u64,
@@ -239,13 +230,7 @@ impl Hash {
         }
     }
 
-    /// A uniformly random field and its value, or `None` if the hash is empty.
-    pub fn random(&self, rng: &mut (impl RngCore + ?Sized)) -> Option<(&[u8], &[u8])> {
-        self.random_with_expiry(rng)
-            .map(|(field, value, _)| (field, value))
-    }
-
-    /// Like [`Hash::random`], with the field's expiry time.
+    /// A uniformly random field with its value and expiry time, or `None` if the hash is empty.
     pub fn random_with_expiry(
         &self,
         rng: &mut (impl RngCore + ?Sized),

@@ -146,11 +146,6 @@ impl<T: Keyed> Table<T> {
         self.raw.iter()
     }
 
-    /// All items. The caller must not change their keys.
-    pub fn iter_mut(&mut self) -> impl Iterator<Item = &mut T> {
-        self.raw.iter_mut()
-    }
-
     /// Visits about `count` items in hash order, starting at `cursor` (0 for the first call). It
     /// visits at least one item if any remain. Items whose hashes have the same [`position`] are
     /// always visited in the same call. Returns the next cursor, or 0 at the end.
@@ -494,10 +489,6 @@ impl<T> RawTable<T> {
 
     pub(crate) fn iter(&self) -> impl Iterator<Item = &T> {
         self.buckets.iter().flat_map(|bucket| &bucket.items)
-    }
-
-    pub(crate) fn iter_mut(&mut self) -> impl Iterator<Item = &mut T> {
-        self.buckets.iter_mut().flat_map(|bucket| &mut bucket.items)
     }
 
     pub(crate) fn scan(

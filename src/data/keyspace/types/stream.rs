@@ -272,7 +272,8 @@ impl Stream {
     }
 
     /// Removes and returns the first `n` entries, or all if there are fewer.
-    pub fn pop_front(&mut self, n: usize) -> Vec<(Id, Box<[u8]>)> {
+    #[cfg(test)]
+    pub(crate) fn pop_front(&mut self, n: usize) -> Vec<(Id, Box<[u8]>)> {
         let trimmed = self.trim(n);
         let entries = trimmed.iter();
         entries.map(|(id, fields)| (id, fields.into())).collect()

@@ -139,13 +139,6 @@ impl Str {
         }
     }
 
-    /// Appends `bytes`. The caller must enforce the maximum string length.
-    pub fn append(&mut self, bytes: &[u8]) {
-        let buffer = self.buffer_mut();
-        reserve(buffer, bytes.len());
-        buffer.extend_from_slice(bytes);
-    }
-
     /// Writes `bytes` at `offset`, padding with zeros if the string is shorter. The caller must
     /// enforce the maximum string length.
     pub fn set_range(&mut self, offset: usize, bytes: &[u8]) {
@@ -298,7 +291,7 @@ mod tests {
         assert_eq!(Str::plain(b"12").encoding(), "embstr");
         assert_eq!(Str::plain(b"12").as_int(), Some(12));
         let mut str = Str::new(b"12");
-        str.append(b"3");
+        str.set_range(str.len(), b"3");
         assert_eq!((str.encoding(), str.as_int()), ("raw", Some(123)));
     }
 
@@ -326,7 +319,7 @@ mod tests {
     fn appending_wastes_at_most_half() {
         let mut str = Str::new(b"");
         for _ in 0..100_000 {
-            str.append(b"0123456789abcdef");
+            str.set_range(str.len(), b"0123456789abcdef");
         }
         assert_eq!(str.len(), 1_600_000);
         assert!(str.heap_bytes() < 2_200_000, "{}", str.heap_bytes());

@@ -86,8 +86,8 @@ impl<'a> LiveHash<'a> {
         self.iter().map(|(field, value, _)| (field, value))
     }
 
-    /// Runs one step of HSCAN; see [`Hash::scan`]. Expired fields are skipped, but count towards
-    /// `count`.
+    /// Runs one step of HSCAN; see [`Hash::scan_with_expiry`]. Expired fields are skipped, but count
+    /// towards `count`.
     pub fn scan(self, cursor: u64, count: usize, mut visit: impl FnMut(&[u8], &[u8])) -> u64 {
         self.hash
             .scan_with_expiry(cursor, count, |field, value, at| {

@@ -47,9 +47,9 @@ fn behaves_as_a_map() {
                 }
                 _ => {
                     assert_eq!(hash.get(&field), model.get(&field).map(|v| &v[..]));
-                    assert_eq!(hash.contains(&field), model.contains_key(&field));
-                    match hash.random(&mut rng) {
-                        Some((f, v)) => assert_eq!(model.get(f).map(|v| &v[..]), Some(v)),
+                    assert_eq!(hash.get(&field).is_some(), model.contains_key(&field));
+                    match hash.random_with_expiry(&mut rng) {
+                        Some((f, v, _)) => assert_eq!(model.get(f).map(|v| &v[..]), Some(v)),
                         None => assert!(model.is_empty()),
                     }
                 }
@@ -110,7 +110,9 @@ fn a_scan_returns_every_field() {
         let mut cursor = 0;
         let mut steps = 0;
         loop {
-            cursor = hash.scan(cursor, 10, |field, _| assert!(seen.insert(field.to_vec())));
+            cursor = hash.scan_with_expiry(cursor, 10, |field, _, _| {
+                assert!(seen.insert(field.to_vec()))
+            });
             steps += 1;
             if cursor == 0 {
                 break;
