@@ -4,14 +4,14 @@
 
 pub mod clock;
 pub mod grpc;
-pub mod limits;
+mod limits;
 pub mod region;
 pub mod reshard;
 pub mod resp_client;
 #[cfg(test)]
 mod tests;
 pub mod topology;
-pub mod watcher;
+mod watcher;
 
 pub use topology::{Address, ObservedNode, Topology};
 pub use watcher::Watcher;

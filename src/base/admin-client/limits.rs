@@ -3,4 +3,4 @@
 pub(crate) use pontoon_common::limits::*;
 
 /// The largest message of the Admin service, in bytes.
-pub const ADMIN_MESSAGE_LEN_MAX: usize = 4 * 1024 * 1024;
+pub(crate) const ADMIN_MESSAGE_LEN_MAX: usize = 4 * 1024 * 1024;

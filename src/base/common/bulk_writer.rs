@@ -13,7 +13,7 @@ use std::num::NonZeroU64;
 use rustix::fs::{Advice, fadvise};
 
 /// The bytes after which the kernel starts to write.
-pub const WRITEBACK_LEN: u64 = 512 << 10;
+const WRITEBACK_LEN: u64 = 512 << 10;
 /// The bytes after which the file is synced.
 const SYNC_LEN: u64 = 8 << 20;
 

@@ -12,8 +12,8 @@ mod timestamp;
 mod words;
 
 pub use quantity::{
-    BYTE, DAY, HOUR, KIB, MIB, MILLISECOND, MINUTE, SECOND, days, duration, mebibytes,
-    milliseconds, number, seconds, size,
+    BYTE, MIB, MILLISECOND, MINUTE, SECOND, days, duration, mebibytes, milliseconds, number,
+    seconds, size,
 };
 pub use text::{decode, line_at, read_password, read_text, read_token, trim, trim_path};
 pub use timestamp::{Moment, Zone, hour, time};

@@ -93,7 +93,7 @@ pub const GATEWAY_CONNECTIONS_MAX: usize = 65_536;
 /// The size in bytes at which a log file is rotated. One older file is kept.
 pub const LOG_FILE_LEN_MAX: u64 = 16 * 1024 * 1024;
 /// File descriptors that a gateway needs in addition to two per connection.
-pub const GATEWAY_FILES_RESERVED: u64 = 128;
+pub(crate) const GATEWAY_FILES_RESERVED: u64 = 128;
 /// Maximum bytes of changes from a replication source (REPLICAOF) that are applied in one step. A
 /// single larger transaction is still applied whole.
 pub const FOLLOW_BATCH_LEN: usize = 1024 * 1024;

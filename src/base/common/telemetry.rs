@@ -29,7 +29,7 @@ use crate::limits;
 use crate::printable::printable;
 
 /// The environment variable that holds the filter.
-pub const FILTER: &str = "PONTOON_LOG";
+const FILTER: &str = "PONTOON_LOG";
 
 /// Redis's level names and their filters. `verbose` adds debug lines of Pontoon's crates only.
 const LEVELS: &[(&str, &str)] = &[

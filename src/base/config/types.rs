@@ -51,7 +51,7 @@ pub enum Kind {
 impl Kind {
     /// Describes the expected value, for error messages.
     #[must_use]
-    pub fn wanted(self) -> &'static str {
+    pub(crate) fn wanted(self) -> &'static str {
         match self {
             Kind::Text | Kind::Hidden => "a quoted string",
             Kind::Number => "a non-negative integer",

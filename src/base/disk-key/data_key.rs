@@ -15,7 +15,7 @@ use crate::keys::{KEY_LEN, derive, parse_id};
 use crate::{Error, MasterKey};
 
 /// The file that makes a data directory an encrypted one.
-pub const DATA_KEY_FILE: &str = "data-key";
+pub(crate) const DATA_KEY_FILE: &str = "data-key";
 const FORMAT: &str = "pontoon-data-key-1";
 /// What the formats of all releases start with.
 const FORMAT_PREFIX: &str = "pontoon-data-key-";
@@ -27,7 +27,7 @@ pub struct DataKey(pub(crate) [u8; KEY_LEN]);
 
 impl DataKey {
     /// Generates a key.
-    pub fn random() -> DataKey {
+    pub(crate) fn random() -> DataKey {
         DataKey(rand::random())
     }
 

@@ -47,7 +47,7 @@ impl KeyIds {
     }
 
     /// All keys that open the directory, starting with the current one.
-    pub fn all(&self) -> impl Iterator<Item = &String> {
+    pub(crate) fn all(&self) -> impl Iterator<Item = &String> {
         std::iter::once(&self.current).chain(self.others())
     }
 

@@ -44,7 +44,8 @@ mod source;
 mod temp_file;
 mod watch;
 
-pub use data_key::{DATA_KEY_FILE, DataKey, check_key};
+pub(crate) use data_key::DATA_KEY_FILE;
+pub use data_key::{DataKey, check_key};
 pub use directory::{
     Unlocked, check, current_files, key_for, key_id_of, key_ids_for, key_ids_of, rewrap, unlock,
     unlock_existing, unlock_scratch,

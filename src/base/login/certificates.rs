@@ -34,7 +34,7 @@ pub use revocations::Revocations;
 pub use users::{Names, UserField};
 
 /// The bytes of the certificates that a client presents.
-pub const CHAIN_LEN_MAX: usize = 16 * 1024;
+const CHAIN_LEN_MAX: usize = 16 * 1024;
 
 /// A list of trusted CAs.
 #[derive(Clone, Default)]
@@ -51,7 +51,7 @@ impl Authorities {
     }
 
     /// Like [`Authorities::parse`], for the CAs of a server.
-    pub fn parse_for_servers(text: &str) -> Result<Authorities, InvalidPem> {
+    pub(crate) fn parse_for_servers(text: &str) -> Result<Authorities, InvalidPem> {
         Authorities::parse_as(text, Content::ServerAuthorities)
     }
 

@@ -135,7 +135,7 @@ pub struct KeySet {
 
 impl KeySet {
     /// Reads the fixed keys of a rule.
-    pub fn from_json(json: &Value) -> Result<KeySet, InvalidKeys> {
+    pub(crate) fn from_json(json: &Value) -> Result<KeySet, InvalidKeys> {
         if listed(json)?.iter().any(is_secret) {
             return Err(InvalidKeys::Secret);
         }

@@ -4,7 +4,7 @@ pub mod allowlist;
 pub mod fd_passing;
 pub mod guests;
 pub mod http;
-pub mod limits;
+mod limits;
 pub mod link;
 pub mod names;
 pub mod outbound;

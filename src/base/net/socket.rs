@@ -47,7 +47,7 @@ const METADATA_ADDRESSES: [IpAddr; 5] = [
 
 /// Whether `ip` is the address of a cloud metadata service, which exposes the machine's
 /// credentials.
-pub fn is_metadata_address(ip: IpAddr) -> bool {
+pub(crate) fn is_metadata_address(ip: IpAddr) -> bool {
     let ip = match ip.to_canonical() {
         // NAT64 forwards to the IPv4 address in the last 32 bits.
         IpAddr::V6(ip) if matches!(ip.segments(), [0x64, 0xff9b, ..]) => {

@@ -8,7 +8,7 @@ pub mod ca;
 pub mod check;
 pub mod client;
 pub mod files;
-pub mod identity;
+pub(crate) mod identity;
 pub mod peer;
 pub mod proxy;
 mod roots;

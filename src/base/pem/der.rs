@@ -7,7 +7,7 @@
 use x509_parser::asn1_rs::{Any, FromBer};
 
 pub const INTEGER: u8 = 0x02;
-pub const BIT_STRING: u8 = 0x03;
+pub(crate) const BIT_STRING: u8 = 0x03;
 pub const OCTET_STRING: u8 = 0x04;
 pub const OID: u8 = 0x06;
 pub const SEQUENCE: u8 = 0x30;
@@ -39,7 +39,7 @@ impl<'a> Element<'a> {
     }
 
     /// Parses exactly one element.
-    pub fn parse(bytes: &'a [u8]) -> Option<Element<'a>> {
+    pub(crate) fn parse(bytes: &'a [u8]) -> Option<Element<'a>> {
         let (element, rest) = Element::first(bytes)?;
         rest.is_empty().then_some(element)
     }

@@ -5,7 +5,7 @@
 //! is allocated only for data that has arrived.
 
 pub mod glob;
-pub mod limits;
+mod limits;
 pub mod number;
 mod parse;
 mod reply;

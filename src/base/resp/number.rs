@@ -22,7 +22,7 @@ pub struct Text {
 
 impl Text {
     /// The buffer's size in bytes, enough for any integer or double that this module formats.
-    pub const LEN_MAX: usize = 40;
+    const LEN_MAX: usize = 40;
 
     fn new() -> Self {
         Self {

@@ -22,7 +22,7 @@ pub struct Skip {
 
 impl Skip {
     /// Creates a `Skip` that discards `bytes` bytes and then `args` whole arguments.
-    pub fn new(bytes: usize, args: usize) -> Skip {
+    pub(crate) fn new(bytes: usize, args: usize) -> Skip {
         let line = Vec::new();
         Skip { bytes, args, line }
     }

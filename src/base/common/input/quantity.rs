@@ -11,7 +11,7 @@ use super::text::{is_blank, trim};
 /// One byte, as a unit for [`size`].
 pub const BYTE: u64 = 1;
 /// 1024 bytes.
-pub const KIB: u64 = 1 << 10;
+pub(crate) const KIB: u64 = 1 << 10;
 /// 1024 KiB.
 pub const MIB: u64 = 1 << 20;
 
@@ -22,9 +22,9 @@ pub const SECOND: Duration = Duration::from_secs(1);
 /// 60 seconds.
 pub const MINUTE: Duration = Duration::from_secs(60);
 /// 60 minutes.
-pub const HOUR: Duration = Duration::from_secs(3600);
+pub(crate) const HOUR: Duration = Duration::from_secs(3600);
 /// 24 hours.
-pub const DAY: Duration = Duration::from_secs(86_400);
+pub(crate) const DAY: Duration = Duration::from_secs(86_400);
 
 /// The prefixes of sizes, in ascending powers of 1024.
 const SIZE_PREFIXES: [&str; 5] = ["", "k", "m", "g", "t"];

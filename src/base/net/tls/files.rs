@@ -261,12 +261,12 @@ type Stamp = Option<(i128, u64, u64)>;
 
 /// A snapshot of some files' metadata, for detecting changes.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Stamps(Vec<Stamp>);
+pub(crate) struct Stamps(Vec<Stamp>);
 
 impl Stamps {
     /// Takes the snapshot. Call this *before* reading the files, so that a change during the read
     /// is detected later.
-    pub fn of(paths: &[&Path]) -> Self {
+    pub(crate) fn of(paths: &[&Path]) -> Self {
         Self(
             paths
                 .iter()

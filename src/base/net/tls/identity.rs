@@ -97,7 +97,7 @@ pub(super) fn node_of(certificate: &CertificateDer<'_>) -> Option<(String, u64)>
 }
 
 /// Checks that a cluster id is a valid DNS label.
-pub fn check_cluster_id(id: &str) -> Result<(), Error> {
+pub(crate) fn check_cluster_id(id: &str) -> Result<(), Error> {
     let is_valid = (1..=63).contains(&id.len())
         && id
             .bytes()
@@ -113,7 +113,7 @@ pub fn check_cluster_id(id: &str) -> Result<(), Error> {
 
 /// Whether a DNS name is under `.pontoon`. Such names encode an [`Identity`], so a client
 /// listener's certificate must not have one.
-pub fn is_reserved(name: &str) -> bool {
+pub(crate) fn is_reserved(name: &str) -> bool {
     name.trim_end_matches('.')
         .to_ascii_lowercase()
         .ends_with(SUFFIX)

@@ -30,7 +30,7 @@ pub const ALPN_GRPC: &[u8] = b"h2";
 /// the primary, or an admin session.
 pub const ALPN_RELAY: &[u8] = b"pontoon-relay/1";
 /// The ALPN protocol name for a shard session; see [`crate::shard_transport`].
-pub const ALPN_SHARD: &[u8] = b"pontoon-shard/1";
+pub(crate) const ALPN_SHARD: &[u8] = b"pontoon-shard/1";
 
 /// The CA, certificate and key files of a node, an admin client or a gateway.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -42,7 +42,10 @@ impl Roots {
     }
 
     /// Trusts a certificate. Fails if it is corrupt.
-    pub fn add(&mut self, certificate: CertificateDer<'static>) -> Result<(), rustls::Error> {
+    pub(crate) fn add(
+        &mut self,
+        certificate: CertificateDer<'static>,
+    ) -> Result<(), rustls::Error> {
         if may_issue(&certificate) {
             return self.authorities.add(certificate);
         }
