@@ -37,7 +37,7 @@ use pontoon_keyspace::system::Table;
 
 pub use self::anchor::{ClockAnchor, Sample, estimate_ms};
 use self::lasting_error::LastingError;
-pub use self::wall_clocks::{SKEW_MAX_MS, WallClocks, WallReading, lower_median};
+pub use self::wall_clocks::{SKEW_MAX_MS, WallClocks, WallReading};
 use crate::command::CommandError;
 use crate::{Engine, EngineState, Role};
 

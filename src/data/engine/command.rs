@@ -13,42 +13,43 @@
 pub mod acl;
 pub mod args;
 pub mod batch;
-pub mod bitmap;
+pub(crate) mod bitmap;
 pub mod blocking;
 pub mod ctx;
-pub mod error;
+pub(crate) mod error;
 pub mod generic;
-pub mod geo;
+pub(crate) mod geo;
 pub mod hash;
 pub mod help;
-pub mod hyperloglog;
-pub mod list;
+pub(crate) mod hyperloglog;
+pub(crate) mod list;
 pub(crate) mod lookups;
 pub(crate) mod modules;
 pub mod propagate;
-pub mod random;
+pub(crate) mod random;
 pub mod scan;
 mod scratch;
 pub(crate) mod server_commands;
-pub mod set;
+pub(crate) mod set;
 pub mod settings;
-pub mod stream;
-pub mod string;
+pub(crate) mod stream;
+pub(crate) mod string;
 pub mod table;
-pub mod uncommitted;
+pub(crate) mod uncommitted;
 // Not `#[cfg(test)]`, because the `server` crate's tests use this module too. Gating it with a
 // Cargo feature would build this crate twice.
 #[doc(hidden)]
 pub mod testing;
 pub mod tracking;
-pub mod watch;
+pub(crate) mod watch;
 pub mod zset;
 
 pub use args::Cursor;
 pub use batch::PendingBatch;
 pub use blocking::{Block, Blocking};
 pub use ctx::Ctx;
-pub use error::{CommandError, REPLY_TOO_LONG, quoted};
+pub(crate) use error::REPLY_TOO_LONG;
+pub use error::{CommandError, quoted};
 pub use settings::Settings;
 pub use tracking::Tracking;
 pub use uncommitted::UncommittedKeys;

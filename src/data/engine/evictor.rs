@@ -108,7 +108,7 @@ impl EngineState {
     }
 
     /// Continues an eviction that a command left unfinished. Returns whether to call again.
-    pub fn evict_more(&mut self) -> bool {
+    pub(crate) fn evict_more(&mut self) -> bool {
         if !self.overage.is_evicting || self.is_batch_full() {
             return false;
         }

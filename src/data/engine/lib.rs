@@ -21,7 +21,7 @@
 
 mod acquire;
 pub mod apply;
-pub mod blocked;
+mod blocked;
 pub mod borrow;
 pub mod budget;
 pub mod clock;
@@ -37,7 +37,7 @@ mod group_commit;
 pub mod indexes;
 pub mod limits;
 pub mod lock_times;
-pub mod pause;
+mod pause;
 mod pipeline;
 pub mod propagate;
 pub mod proposers;

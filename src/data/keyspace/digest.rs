@@ -29,7 +29,7 @@ impl<T> Coll<T> {
 
 /// Returns the digest of one element of a collection: a hash of its length-prefixed parts, such as
 /// a field and its value.
-pub fn element(parts: &[&[u8]]) -> u64 {
+pub(crate) fn element(parts: &[&[u8]]) -> u64 {
     let len: usize = parts.iter().map(|part| 4 + part.len()).sum();
     if len <= 256 {
         return copied_element(parts, &mut [0; 256][..len]);
@@ -59,7 +59,7 @@ fn copied_element(parts: &[&[u8]], buf: &mut [u8]) -> u64 {
 /// Hashes each 128-byte piece of `bytes`, and returns the sum. `start` is the offset of `bytes` in
 /// a long string, and must be a multiple of 128. A piece of only zeros adds nothing, so padding a
 /// string with zeros costs no hashing.
-pub fn pieces(start: usize, bytes: &[u8]) -> u64 {
+pub(crate) fn pieces(start: usize, bytes: &[u8]) -> u64 {
     debug_assert_eq!(start % PIECE_LEN, 0);
     let (whole, rest) = bytes.as_chunks::<PIECE_LEN>();
     let mut last = [0; PIECE_LEN];
@@ -92,7 +92,7 @@ pub(crate) fn string_range(string: &impl ByteString, range: Range<usize>) -> u64
 }
 
 /// The sum of the digests of a long string's chunks that overlap the byte range `from..to`.
-pub fn chunks(bytes: &[u8], from: usize, to: usize) -> u64 {
+fn chunks(bytes: &[u8], from: usize, to: usize) -> u64 {
     let first = from / STR_ROW_MAX;
     let end = to.min(bytes.len()).div_ceil(STR_ROW_MAX);
     (first..end).fold(0u64, |sum, i| {
@@ -159,7 +159,7 @@ pub(crate) fn byte_string(name: &[u8], type_number: u8, bytes: &[u8], expire_at:
 }
 
 /// Digest of one key.
-pub fn key(entry: &Entry) -> u128 {
+pub(crate) fn key(entry: &Entry) -> u128 {
     let name = &entry.key;
     let value = entry.value();
     let type_number = [rows::type_number(entry)];
@@ -203,7 +203,7 @@ pub(crate) fn sum(value: ValueRef<'_>) -> u64 {
 }
 
 /// Digest of a list's element at its position.
-pub fn list_element(position: i64, value: &[u8]) -> u64 {
+fn list_element(position: i64, value: &[u8]) -> u64 {
     element(&[&position.to_le_bytes(), value])
 }
 
@@ -217,13 +217,13 @@ pub(crate) fn labelled(label: Label, value: &[u8]) -> u64 {
 
 /// Returns the digest of a list element from its row in the store, or `None` if the row's name is
 /// malformed.
-pub fn list_row(name: &[u8], value: &[u8]) -> Option<u64> {
+pub(crate) fn list_row(name: &[u8], value: &[u8]) -> Option<u64> {
     Some(labelled(rows::read_label(name)?, value))
 }
 
 /// Digest of a hash field's expiry time. It is 0 for a field without one, so data from before
 /// cluster version 2 keeps its digest.
-pub fn field_expiry(field: &[u8], at: u64) -> u64 {
+pub(crate) fn field_expiry(field: &[u8], at: u64) -> u64 {
     match at {
         0 => 0,
         // Hash three parts, so that the input never equals the two parts of a field and its value.
@@ -232,7 +232,7 @@ pub fn field_expiry(field: &[u8], at: u64) -> u64 {
 }
 
 /// Digest of a sorted set's member.
-pub fn zset_element(member: &[u8], score: f64) -> u64 {
+pub(crate) fn zset_element(member: &[u8], score: f64) -> u64 {
     element(&[&score.to_bits().to_le_bytes(), member])
 }
 

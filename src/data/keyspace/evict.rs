@@ -178,7 +178,7 @@ pub fn lru_clock(now_ms: u64) -> u32 {
 }
 
 /// Updates a key's LRU time or LFU counter, stored in `access`, for an access at `now_ms`.
-pub fn touch(access: &mut u32, now_ms: u64, settings: &Settings, rng: &mut impl Rng) {
+fn touch(access: &mut u32, now_ms: u64, settings: &Settings, rng: &mut impl Rng) {
     if !settings.policy.is_lfu() {
         if !settings.policy.is_lrm() {
             *access = lru_clock(now_ms);

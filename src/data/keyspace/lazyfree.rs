@@ -42,7 +42,7 @@ pub fn bytes(garbage: &Garbage) -> usize {
 
 impl Garbage {
     /// Adds an allocation that counts as `objects` lazily freed objects.
-    pub fn push(&mut self, allocation: Box<dyn Any + Send>, objects: u64) {
+    pub(crate) fn push(&mut self, allocation: Box<dyn Any + Send>, objects: u64) {
         self.allocations.push(Mutex::new(allocation));
         self.objects += objects;
     }

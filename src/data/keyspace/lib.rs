@@ -6,7 +6,7 @@
 //! store rows. An expired key stays until a mutation deletes it; callers check for expiry against
 //! the cluster time ([`Entry::expired`]).
 
-pub mod apply;
+mod apply;
 pub mod clock_offset;
 mod collections;
 mod compact;
@@ -20,7 +20,7 @@ pub mod hints;
 pub mod indexing;
 pub mod keys;
 pub mod lazyfree;
-pub mod limits;
+mod limits;
 mod lists;
 pub mod load;
 pub mod locks;
@@ -32,7 +32,7 @@ pub mod region;
 pub mod row_digest;
 pub mod rows;
 pub mod rules;
-pub mod sequence;
+mod sequence;
 pub mod shard;
 pub mod streams;
 pub mod strings;

@@ -22,7 +22,7 @@ use crate::region::Following;
 use crate::transactions::{Intent, Ticket};
 
 /// The estimated memory of a lock or a stored record, apart from its name and value.
-pub const ENTRY_OVERHEAD: usize = 96;
+pub(crate) const ENTRY_OVERHEAD: usize = 96;
 
 /// Maximum bytes of locks, mutations and events that a transaction across shards has on one shard.
 /// A larger one is refused.
@@ -336,7 +336,7 @@ impl Locks {
 }
 
 /// Whether a lock keeps others from using `key` in this `mode`.
-pub fn conflicts(keyspace: &Keyspace, key: &[u8], mode: Mode) -> bool {
+fn conflicts(keyspace: &Keyspace, key: &[u8], mode: Mode) -> bool {
     let locks = Locks::of(keyspace);
     if locks.conflicts_by_prefix(key, mode) {
         return true;

@@ -12,16 +12,16 @@
 pub mod auxiliary;
 pub mod budget;
 pub mod crc64;
-pub mod decode;
+pub(crate) mod decode;
 mod dialect;
-pub mod encode;
+pub(crate) mod encode;
 pub mod file;
 pub mod hash;
 pub mod indexes;
 pub mod input;
-pub mod legacy;
-pub mod listpack;
-pub mod lzf;
+pub(crate) mod legacy;
+pub(crate) mod listpack;
+pub(crate) mod lzf;
 pub mod module;
 pub mod output;
 pub mod payload;
@@ -46,7 +46,7 @@ pub const VERSION: u16 = 11;
 pub const PRODUCER_STATE: &str = "idempotent-producer state";
 /// How messages to the user refer to the metadata that modules attach to a key in Redis 8.6 or
 /// later. Decoding drops that metadata.
-pub const KEY_METADATA: &str = "module key metadata";
+const KEY_METADATA: &str = "module key metadata";
 
 /// The type bytes of values and the opcodes of an RDB file. Redis and Valkey have assigned numbers
 /// independently since version 11. The constants that apply only to Valkey start with `VALKEY_`.
@@ -54,51 +54,51 @@ pub mod kind {
     pub const STRING: u8 = 0;
     pub const LIST: u8 = 1;
     pub const SET: u8 = 2;
-    pub const ZSET: u8 = 3;
+    pub(crate) const ZSET: u8 = 3;
     pub const HASH: u8 = 4;
     pub const ZSET_2: u8 = 5;
-    pub const MODULE_OLD: u8 = 6;
+    pub(crate) const MODULE_OLD: u8 = 6;
     pub const MODULE: u8 = 7;
-    pub const HASH_ZIPMAP: u8 = 9;
-    pub const LIST_ZIPLIST: u8 = 10;
+    pub(crate) const HASH_ZIPMAP: u8 = 9;
+    pub(crate) const LIST_ZIPLIST: u8 = 10;
     pub const SET_INTSET: u8 = 11;
-    pub const ZSET_ZIPLIST: u8 = 12;
-    pub const HASH_ZIPLIST: u8 = 13;
-    pub const LIST_QUICKLIST: u8 = 14;
+    pub(crate) const ZSET_ZIPLIST: u8 = 12;
+    pub(crate) const HASH_ZIPLIST: u8 = 13;
+    pub(crate) const LIST_QUICKLIST: u8 = 14;
     pub const STREAM: u8 = 15;
-    pub const HASH_LISTPACK: u8 = 16;
-    pub const ZSET_LISTPACK: u8 = 17;
-    pub const LIST_QUICKLIST_2: u8 = 18;
-    pub const STREAM_2: u8 = 19;
-    pub const SET_LISTPACK: u8 = 20;
+    pub(crate) const HASH_LISTPACK: u8 = 16;
+    pub(crate) const ZSET_LISTPACK: u8 = 17;
+    pub(crate) const LIST_QUICKLIST_2: u8 = 18;
+    pub(crate) const STREAM_2: u8 = 19;
+    pub(crate) const SET_LISTPACK: u8 = 20;
     pub const STREAM_3: u8 = 21;
     /// Hashes with expiring fields, as the release candidates of Redis 7.4 wrote them.
-    pub const HASH_EXPIRING_OLD: u8 = 22;
-    pub const HASH_LISTPACK_EXPIRING_OLD: u8 = 23;
-    pub const HASH_EXPIRING: u8 = 24;
-    pub const HASH_LISTPACK_EXPIRING: u8 = 25;
+    pub(crate) const HASH_EXPIRING_OLD: u8 = 22;
+    pub(crate) const HASH_LISTPACK_EXPIRING_OLD: u8 = 23;
+    pub(crate) const HASH_EXPIRING: u8 = 24;
+    pub(crate) const HASH_LISTPACK_EXPIRING: u8 = 25;
     /// Like `STREAM_3`, plus idempotent-producer state.
     pub const STREAM_4: u8 = 26;
     /// Like `STREAM_4`, plus pending entries without a consumer.
     pub const STREAM_5: u8 = 27;
-    pub const ARRAY: u8 = 28;
-    pub const VALKEY_HASH_EXPIRING: u8 = 22;
+    pub(crate) const ARRAY: u8 = 28;
+    pub(crate) const VALKEY_HASH_EXPIRING: u8 = 22;
 
     /// Redis Enterprise's hint for keeping the next key in memory rather than on flash.
-    pub const ENTERPRISE_RAM_LRU: u8 = 107;
-    pub const VALKEY_SLOT_IMPORT: u8 = 243;
+    pub(crate) const ENTERPRISE_RAM_LRU: u8 = 107;
+    pub(crate) const VALKEY_SLOT_IMPORT: u8 = 243;
     pub const KEY_METADATA: u8 = 243;
-    pub const SLOT_INFO: u8 = 244;
+    pub(crate) const SLOT_INFO: u8 = 244;
     pub const FUNCTION: u8 = 245;
     pub const FUNCTION_OLD: u8 = 246;
-    pub const MODULE_AUX: u8 = 247;
-    pub const IDLE: u8 = 248;
-    pub const FREQ: u8 = 249;
+    pub(crate) const MODULE_AUX: u8 = 247;
+    pub(crate) const IDLE: u8 = 248;
+    pub(crate) const FREQ: u8 = 249;
     pub const AUX: u8 = 250;
-    pub const RESIZE_DB: u8 = 251;
-    pub const EXPIRE_MS: u8 = 252;
-    pub const EXPIRE_S: u8 = 253;
-    pub const SELECT_DB: u8 = 254;
+    pub(crate) const RESIZE_DB: u8 = 251;
+    pub(crate) const EXPIRE_MS: u8 = 252;
+    pub(crate) const EXPIRE_S: u8 = 253;
+    pub(crate) const SELECT_DB: u8 = 254;
     pub const EOF: u8 = 255;
 }
 

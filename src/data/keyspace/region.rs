@@ -223,7 +223,7 @@ impl Pairing {
     }
 
     /// Ignores further bytes, in which a later release can add fields.
-    pub fn decode(mut row: &[u8]) -> Result<Pairing, Error> {
+    pub(crate) fn decode(mut row: &[u8]) -> Result<Pairing, Error> {
         let rest = &mut row;
         Ok(Pairing {
             link: get_u64(rest)?,

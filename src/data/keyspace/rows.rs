@@ -43,18 +43,18 @@ pub const ELEMENT: u8 = b'E';
 pub const SLOT: u8 = b'S';
 pub const SYSTEM: u8 = b'X';
 pub const VALUE: u8 = b'V';
-pub const DEAD: u8 = b'G';
+pub(crate) const DEAD: u8 = b'G';
 
 /// A database's number in the store (`Db::slot`), and the layout in which its rows are written.
 #[derive(Debug, Clone, Copy)]
-pub struct Slot {
+pub(crate) struct Slot {
     pub number: u32,
     pub is_tiered: bool,
 }
 
 impl Slot {
     /// The slot of a service that has never been tiered.
-    pub fn plain(number: u32) -> Slot {
+    pub(crate) fn plain(number: u32) -> Slot {
         Slot {
             number,
             is_tiered: false,
@@ -77,7 +77,7 @@ pub(crate) const RANGE_DELETE_MIN: usize = 32;
 
 /// Returns the store's row key for a Redis key. `slot` is the number of its database in the store
 /// (`Db::slot`).
-pub fn key_row(slot: u32, key: &[u8]) -> Box<[u8]> {
+pub(crate) fn key_row(slot: u32, key: &[u8]) -> Box<[u8]> {
     let mut row = Vec::with_capacity(5 + key.len());
     row.push(KEY);
     row.extend_from_slice(&slot.to_be_bytes());
@@ -128,7 +128,7 @@ pub fn expiry_generation(generation: u64) -> u64 {
 }
 
 /// Sets the row of a hash field's expiry time, or deletes it for a time of 0.
-pub fn put_field_expiry(generation: u64, field: &[u8], at: u64, rows: &mut WriteBatch) {
+pub(crate) fn put_field_expiry(generation: u64, field: &[u8], at: u64, rows: &mut WriteBatch) {
     let generation = expiry_generation(generation);
     match at {
         0 => rows.delete(&element_row(generation, field)),
@@ -137,7 +137,7 @@ pub fn put_field_expiry(generation: u64, field: &[u8], at: u64, rows: &mut Write
 }
 
 /// Decodes a hash field's expiry time from its row's value. Returns `None` if it is malformed.
-pub fn read_field_expiry(value: &[u8]) -> Option<u64> {
+pub(crate) fn read_field_expiry(value: &[u8]) -> Option<u64> {
     value.try_into().ok().map(u64::from_be_bytes)
 }
 
@@ -149,7 +149,7 @@ pub(super) fn delete_field_expiries(end: u64, rows: &mut WriteBatch) {
 
 /// Decodes a list element's position from its row name. The sign bit is stored flipped, so that
 /// rows sort by position.
-pub fn list_position(element: [u8; 8]) -> i64 {
+fn list_position(element: [u8; 8]) -> i64 {
     (u64::from_be_bytes(element) ^ (1 << 63)) as i64
 }
 
@@ -184,7 +184,10 @@ pub(crate) fn delete_labels(generation: u64, labels: Range<Label>, rows: &mut Wr
 }
 
 /// Deletes all element rows of the values with these generations, with one range deletion each.
-pub fn delete_generations(generations: impl IntoIterator<Item = u64>, rows: &mut WriteBatch) {
+pub(crate) fn delete_generations(
+    generations: impl IntoIterator<Item = u64>,
+    rows: &mut WriteBatch,
+) {
     for generation in generations {
         rows.delete_range(
             &element_row(generation, &[]),
@@ -194,12 +197,12 @@ pub fn delete_generations(generations: impl IntoIterator<Item = u64>, rows: &mut
 }
 
 /// Deletes the element rows of all values whose generation is below `end`.
-pub fn delete_generations_before(end: u64, rows: &mut WriteBatch) {
+pub(crate) fn delete_generations_before(end: u64, rows: &mut WriteBatch) {
     rows.delete_range(&element_row(0, &[]), &element_row(end, &[]));
 }
 
 /// Deletes all key rows of the database with this slot, but not their element rows.
-pub fn delete_slot(slot: u32, rows: &mut WriteBatch) {
+pub(crate) fn delete_slot(slot: u32, rows: &mut WriteBatch) {
     rows.delete_range(&key_row(slot, &[]), &key_row(slot + 1, &[]));
 }
 
@@ -208,7 +211,7 @@ pub(crate) fn delete_value_rows(slot: u32, rows: &mut WriteBatch) {
 }
 
 /// Records the slot under which a database's rows are stored.
-pub fn put_slot(db: u32, slot: u32, rows: &mut WriteBatch) {
+pub(crate) fn put_slot(db: u32, slot: u32, rows: &mut WriteBatch) {
     rows.put_with(&[&[SLOT], &db.to_be_bytes()], |value| {
         value.extend_from_slice(&slot.to_be_bytes());
     });
@@ -263,7 +266,7 @@ pub enum Kind<'a> {
 }
 
 /// Writes the row of a key, and its value row if it has one.
-pub fn put_key(slot: Slot, entry: &Entry, rows: &mut WriteBatch) {
+pub(crate) fn put_key(slot: Slot, entry: &Entry, rows: &mut WriteBatch) {
     if slot.is_tiered
         && let Some(bytes) = entry.value().byte_string()
         && has_value_row(&entry.key, bytes.len())
@@ -369,7 +372,7 @@ pub(crate) fn join(key_row: (&[u8], &[u8]), value_row: (&[u8], &[u8])) -> Option
 }
 
 /// Sets the row of an element.
-pub fn put_element(generation: u64, element: &[u8], value: &[u8], rows: &mut WriteBatch) {
+pub(crate) fn put_element(generation: u64, element: &[u8], value: &[u8], rows: &mut WriteBatch) {
     let generation = generation.to_be_bytes();
     rows.put_with(&[&[ELEMENT], &generation, element], |buf| {
         buf.extend_from_slice(value);
@@ -434,7 +437,13 @@ fn split_key(mut value: &[u8]) -> Option<(u64, Kind<'_>, &[u8])> {
 /// Writes the rows of a long string's chunks that overlap the byte range `from..to`. Each chunk's
 /// trailing zeros are omitted, because one SETBIT at a high offset creates hundreds of MiB of them.
 /// The string's full length is stored in the key's row.
-pub fn put_chunks(generation: u64, bytes: &[u8], from: usize, to: usize, rows: &mut WriteBatch) {
+pub(crate) fn put_chunks(
+    generation: u64,
+    bytes: &[u8],
+    from: usize,
+    to: usize,
+    rows: &mut WriteBatch,
+) {
     for i in from / STR_ROW_MAX..to.min(bytes.len()).div_ceil(STR_ROW_MAX) {
         let chunk = &bytes[i * STR_ROW_MAX..bytes.len().min((i + 1) * STR_ROW_MAX)];
         let chunk = &chunk[..trimmed_len(chunk)];
@@ -460,7 +469,7 @@ pub(crate) fn trimmed_len(mut chunk: &[u8]) -> usize {
 }
 
 /// Writes the rows of a key and of all its elements.
-pub fn put_all(slot: Slot, entry: &Entry, rows: &mut WriteBatch) {
+pub(crate) fn put_all(slot: Slot, entry: &Entry, rows: &mut WriteBatch) {
     put_key(slot, entry, rows);
     let Some(ElementRows { generation, .. }) = entry.value.element_rows() else {
         return;

@@ -102,13 +102,13 @@ impl Ownership {
     }
 
     #[inline]
-    pub fn hides(&self, key: &[u8]) -> bool {
+    fn hides(&self, key: &[u8]) -> bool {
         self.is_moving() && !self.owns(slot::of(key))
     }
 
     /// Whether a key is hidden or frozen, so that no command, expiry or eviction may change it.
     #[inline]
-    pub fn protects(&self, key: &[u8]) -> bool {
+    fn protects(&self, key: &[u8]) -> bool {
         if fault_injection::is("hidden-keys-expire") {
             return false;
         }

@@ -39,7 +39,7 @@ const PENDING: u8 = 4;
 type Placed = (Pending, Place);
 
 /// The undo step of a stream mutation, which holds the previous state.
-pub enum Step {
+pub(crate) enum Step {
     /// The previous header, and the entries that were added or deleted.
     Entries {
         header: Header,

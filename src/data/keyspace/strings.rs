@@ -375,7 +375,7 @@ impl ChunkReader {
 
     /// Whether the string's digest is computed with [`digest::pieces`] rather than
     /// [`digest::chunks`].
-    pub fn is_digested_by_piece(&self) -> bool {
+    pub(crate) fn is_digested_by_piece(&self) -> bool {
         self.digested_by_piece
     }
 }

@@ -9,24 +9,25 @@
 //! Every `heap_bytes` method is O(1). This module does not depend on keys, clocks or the log.
 
 mod btree;
-pub mod bytes;
+pub(crate) mod bytes;
 mod chunk;
-pub mod chunked;
-pub mod hash;
+pub(crate) mod chunked;
+pub(crate) mod hash;
 pub mod hash_table;
-pub mod intset;
-pub mod limits;
+pub(crate) mod intset;
+pub(crate) mod limits;
 pub mod list;
 pub(crate) mod packed;
-pub mod seed;
-pub mod set;
-pub mod size;
+pub(crate) mod seed;
+pub(crate) mod set;
+pub(crate) mod size;
 pub mod stream;
-pub mod string;
+pub(crate) mod string;
 pub mod view;
 pub mod zset;
 
-pub use bytes::{INLINE_MAX, Small};
+pub(crate) use bytes::INLINE_MAX;
+pub use bytes::Small;
 pub use hash::Hash;
 pub use hash_table::{Keyed, Table};
 pub use limits::Limits;

@@ -249,7 +249,7 @@ impl Undos {
     }
 
     /// The number of large values that the steps own, for the lazy-free counters.
-    pub fn objects(&self) -> u64 {
+    fn objects(&self) -> u64 {
         self.objects
     }
 

@@ -124,7 +124,7 @@ impl Value {
 
     /// Returns the number that prefixes the value's element rows in the store, if it has such rows.
     #[inline]
-    pub fn generation(&self) -> Option<u64> {
+    pub(crate) fn generation(&self) -> Option<u64> {
         self.element_rows().map(|rows| rows.generation)
     }
 
@@ -221,7 +221,7 @@ impl<'a> ValueRef<'a> {
 
     /// The earliest expiry time of a hash's fields; `None` if none expires, and for other types.
     #[inline]
-    pub fn earliest_field_expiry(self) -> Option<u64> {
+    pub(crate) fn earliest_field_expiry(self) -> Option<u64> {
         self.as_hash()?.earliest()
     }
 

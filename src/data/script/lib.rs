@@ -13,7 +13,7 @@ mod flags;
 mod interrupt;
 mod json;
 mod library;
-pub mod limits;
+mod limits;
 mod lua;
 mod memory;
 mod msgpack;

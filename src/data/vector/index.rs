@@ -132,7 +132,7 @@ impl VectorIndex {
     }
 
     /// The number of vectors. Equal vectors within one document count once.
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.vector_count
     }
 
@@ -143,7 +143,7 @@ impl VectorIndex {
     }
 
     /// The amount that one vector adds to [`Self::bytes`].
-    pub fn bytes_per_vector(dimensions: usize, graph: Option<GraphOptions>) -> usize {
+    pub(crate) fn bytes_per_vector(dimensions: usize, graph: Option<GraphOptions>) -> usize {
         // The upper levels and the entry in the set of linked nodes average six more words.
         let links = |graph: GraphOptions| (2 * graph.clamped().m + 6) * size_of::<u32>();
         let node = graph.map_or(0, |graph| {

@@ -5,6 +5,7 @@ use bytes::Bytes;
 use pontoon_common::clock::Manual;
 use pontoon_keyspace::types::Seed;
 
+use super::wall_clocks::lower_median;
 use super::*;
 use crate::command::Settings;
 

@@ -79,7 +79,7 @@ impl WallClocks {
 
 /// Returns the lower median of several nodes' wall clocks, so that one fast clock cannot expire
 /// keys early.
-pub fn lower_median(mut wall_times: Vec<u64>) -> u64 {
+pub(crate) fn lower_median(mut wall_times: Vec<u64>) -> u64 {
     wall_times.sort_unstable();
     let at = wall_times.len().saturating_sub(1) / 2;
     wall_times.get(at).copied().unwrap_or(0)

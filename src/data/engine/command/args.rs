@@ -32,7 +32,7 @@ impl<'a> Cursor<'a> {
     }
 
     /// The index of the next argument.
-    pub fn position(&self) -> usize {
+    pub(crate) fn position(&self) -> usize {
         self.at
     }
 
@@ -67,7 +67,7 @@ impl<'a> Cursor<'a> {
     }
 
     /// Consumes the next argument and parses it as a float.
-    pub fn float(&mut self) -> Result<f64, CommandError> {
+    pub(crate) fn float(&mut self) -> Result<f64, CommandError> {
         float(self.next()?)
     }
 
@@ -115,7 +115,7 @@ pub fn database(arg: &[u8], databases: u32) -> Result<u32, CommandError> {
 }
 
 /// Parses a float by Redis's rules, which reject NaN.
-pub fn float(arg: &[u8]) -> Result<f64, CommandError> {
+pub(crate) fn float(arg: &[u8]) -> Result<f64, CommandError> {
     number::parse_f64(arg).ok_or(CommandError::NOT_FLOAT)
 }
 

@@ -71,7 +71,7 @@ pub struct Savepoint {
 
 impl PendingBatch {
     /// Creates an empty batch that records undo steps.
-    pub fn new(batch: u64) -> Self {
+    pub(crate) fn new(batch: u64) -> Self {
         PendingBatch {
             effects: Effects::undoable(),
             batch,
@@ -105,18 +105,18 @@ impl PendingBatch {
     }
 
     /// Whether the batch has no mutations.
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.mutations.is_empty()
     }
 
     /// Returns the total size in bytes of the mutations, their store rows and their undo steps.
     #[inline]
-    pub fn bytes(&self) -> usize {
+    pub(crate) fn bytes(&self) -> usize {
         self.mutations.len() + self.effects.weight()
     }
 
     /// Returns a savepoint at the current end of the batch.
-    pub fn mark(&self, next_gen: u64, recorded: usize) -> Savepoint {
+    pub(crate) fn mark(&self, next_gen: u64, recorded: usize) -> Savepoint {
         Savepoint {
             mutations: self.mutations.len(),
             rows: self.effects.rows.len(),

@@ -377,7 +377,7 @@ impl Blocking {
     }
 
     /// Queues a changed key for [`Self::take_ready`], if any client is blocked on it.
-    pub fn touch(&mut self, db: u32, key: &[u8]) {
+    pub(crate) fn touch(&mut self, db: u32, key: &[u8]) {
         if self.queues.is_empty() {
             return;
         }
@@ -389,7 +389,7 @@ impl Blocking {
 
     /// Marks a stream as ready if a blocked XREADGROUP CLAIM could claim one of its entries at
     /// `now`.
-    pub fn touch_claimable(&mut self, ks: &Keyspace, now: u64) {
+    pub(crate) fn touch_claimable(&mut self, ks: &Keyspace, now: u64) {
         let due = self.claims.keys().filter(|claim| {
             let Some(KeyRef::Entry(entry)) = ks.key(claim.db, &claim.key) else {
                 return false;
@@ -407,7 +407,7 @@ impl Blocking {
 
     /// Calls [`Self::touch`] for every key of database `db` on which a client is blocked, starting
     /// with the key whose client has waited longest.
-    pub fn touch_db(&mut self, db: u32) {
+    pub(crate) fn touch_db(&mut self, db: u32) {
         let mut touched: Vec<_> = self
             .queues
             .iter()
@@ -521,7 +521,7 @@ pub fn get(blocking: &Blocking, client: u64) -> Option<&Waiter> {
 const TIMEOUT_MS_MAX: i64 = i64::MAX - (1 << 41);
 
 /// Parses a timeout in seconds, as for BLPOP. Returns milliseconds, rounded up; 0 means no timeout.
-pub fn timeout_seconds(arg: &[u8]) -> Result<u64, CommandError> {
+pub(crate) fn timeout_seconds(arg: &[u8]) -> Result<u64, CommandError> {
     let seconds = LongDouble::parse(arg).ok_or(CommandError::new(
         "ERR timeout is not a float or out of range",
     ))?;

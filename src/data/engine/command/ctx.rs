@@ -30,7 +30,8 @@ use super::{Block, Blocking, CommandError, Settings, Tracking, UncommittedKeys};
 use crate::limits::{EFFECTS_LEN_MAX, EXPIRE_FIELDS_PER_LOOKUP_MAX};
 
 pub(crate) use self::budget::payload_len;
-pub use super::watch::{State, Watches};
+pub(crate) use super::watch::State;
+pub use super::watch::Watches;
 
 const REPLICATION_TABLES: [u8; 3] = [
     Table::Source as u8,
@@ -235,13 +236,13 @@ impl Ctx<'_> {
     }
 
     /// Sends Redis replicas the command's mutations, as plain commands, in place of the command.
-    pub fn propagate_changes(&mut self) {
+    pub(crate) fn propagate_changes(&mut self) {
         self.record.replace_by_changes();
     }
 
     /// Sends Redis replicas the command `words` instead of the running command. Each call adds one
     /// command. If [`Ctx::propagate_changes`] was called too, the mutations are sent first.
-    pub fn propagate_as(&mut self, words: &[&[u8]]) {
+    pub(crate) fn propagate_as(&mut self, words: &[&[u8]]) {
         self.record.replace_by(self.db, words);
     }
 
@@ -328,7 +329,7 @@ impl Ctx<'_> {
 
     /// Triggers WATCH and client tracking for a key, without changing it. Commands call this where
     /// Redis counts a write even though the data is unchanged.
-    pub fn touched(&mut self, db: u32, key: &[u8]) {
+    pub(crate) fn touched(&mut self, db: u32, key: &[u8]) {
         self.record.touched();
         if !Locks::of(self.ks).is_tentative {
             self.notify_watchers(db, key);
@@ -353,13 +354,13 @@ impl Ctx<'_> {
     }
 
     /// Blocks the client. The command must return immediately, without writing a reply.
-    pub fn block(&mut self, block: Block) {
+    pub(crate) fn block(&mut self, block: Block) {
         self.block = Some(block);
     }
 
     /// Whether an expiry time has passed; 0 means no expiry. Always false during an import, and for
     /// commands replicated from an external Redis server (REPLICAOF).
-    pub fn is_past(&self, expire_at: u64) -> bool {
+    pub(crate) fn is_past(&self, expire_at: u64) -> bool {
         self.ks.is_past(expire_at, self.now) && !self.source
     }
 
@@ -405,7 +406,7 @@ impl Ctx<'_> {
 
     /// Deletes an expired key, counts it in the statistics, and notifies subscribers and Redis
     /// replicas.
-    pub fn expire_now(&mut self, db: u32, key: &[u8]) {
+    pub(crate) fn expire_now(&mut self, db: u32, key: &[u8]) {
         self.expires = true;
         let deleted = self.mutate(Mutation::Del { db, key }).is_ok();
         self.expires = false;
@@ -544,7 +545,7 @@ impl Ctx<'_> {
 
     /// Looks up a hash for reading. The result can include expired fields; [`Ctx::live_hash`] hides
     /// them.
-    pub fn hash(&mut self, key: &[u8]) -> Result<Option<&Hash>, CommandError> {
+    pub(crate) fn hash(&mut self, key: &[u8]) -> Result<Option<&Hash>, CommandError> {
         check_type(self.entry(key), ValueRef::as_hash)
     }
 
@@ -552,55 +553,55 @@ impl Ctx<'_> {
         check_type(self.entry(key), ValueRef::as_set)
     }
 
-    pub fn zset(&mut self, key: &[u8]) -> Result<Option<&ZSet>, CommandError> {
+    pub(crate) fn zset(&mut self, key: &[u8]) -> Result<Option<&ZSet>, CommandError> {
         check_type(self.entry(key), ValueRef::as_zset)
     }
 
-    pub fn list(&mut self, key: &[u8]) -> Result<Option<&List>, CommandError> {
+    pub(crate) fn list(&mut self, key: &[u8]) -> Result<Option<&List>, CommandError> {
         check_type(self.entry(key), ValueRef::as_list)
     }
 
-    pub fn stream(&mut self, key: &[u8]) -> Result<Option<&Stream>, CommandError> {
+    pub(crate) fn stream(&mut self, key: &[u8]) -> Result<Option<&Stream>, CommandError> {
         check_type(self.entry(key), ValueRef::as_stream)
     }
 
     /// Looks up a string for writing. The `_write` lookups count no hit or miss.
-    pub fn string_write(&mut self, key: &[u8]) -> Result<Option<&Str>, CommandError> {
+    pub(crate) fn string_write(&mut self, key: &[u8]) -> Result<Option<&Str>, CommandError> {
         check_type(self.entry_write(key), ValueRef::as_str)
     }
 
-    pub fn hash_write(&mut self, key: &[u8]) -> Result<Option<&Hash>, CommandError> {
+    pub(crate) fn hash_write(&mut self, key: &[u8]) -> Result<Option<&Hash>, CommandError> {
         check_type(self.entry_write(key), ValueRef::as_hash)
     }
 
-    pub fn set_write(&mut self, key: &[u8]) -> Result<Option<&Set>, CommandError> {
+    pub(crate) fn set_write(&mut self, key: &[u8]) -> Result<Option<&Set>, CommandError> {
         check_type(self.entry_write(key), ValueRef::as_set)
     }
 
-    pub fn zset_write(&mut self, key: &[u8]) -> Result<Option<&ZSet>, CommandError> {
+    pub(crate) fn zset_write(&mut self, key: &[u8]) -> Result<Option<&ZSet>, CommandError> {
         check_type(self.entry_write(key), ValueRef::as_zset)
     }
 
-    pub fn list_write(&mut self, key: &[u8]) -> Result<Option<&List>, CommandError> {
+    pub(crate) fn list_write(&mut self, key: &[u8]) -> Result<Option<&List>, CommandError> {
         check_type(self.entry_write(key), ValueRef::as_list)
     }
 
-    pub fn stream_write(&mut self, key: &[u8]) -> Result<Option<&Stream>, CommandError> {
+    pub(crate) fn stream_write(&mut self, key: &[u8]) -> Result<Option<&Stream>, CommandError> {
         check_type(self.entry_write(key), ValueRef::as_stream)
     }
 
     /// Like `Ctx::peek_entry`, for a set in the selected database.
-    pub fn peek_set(&self, key: &[u8]) -> Result<Option<&Set>, CommandError> {
+    pub(crate) fn peek_set(&self, key: &[u8]) -> Result<Option<&Set>, CommandError> {
         check_type(self.peek_entry(self.db, key), ValueRef::as_set)
     }
 
     /// Like `Ctx::peek_entry`, for a sorted set in the selected database.
-    pub fn peek_zset(&self, key: &[u8]) -> Result<Option<&ZSet>, CommandError> {
+    pub(crate) fn peek_zset(&self, key: &[u8]) -> Result<Option<&ZSet>, CommandError> {
         check_type(self.peek_entry(self.db, key), ValueRef::as_zset)
     }
 
     /// Like `Ctx::peek_entry`, for a stream in the selected database.
-    pub fn peek_stream(&self, key: &[u8]) -> Result<Option<&Stream>, CommandError> {
+    pub(crate) fn peek_stream(&self, key: &[u8]) -> Result<Option<&Stream>, CommandError> {
         check_type(self.peek_entry(self.db, key), ValueRef::as_stream)
     }
 
@@ -621,7 +622,7 @@ impl Ctx<'_> {
 
     /// Overwrites a string from `offset`, creating it or padding it with zeros if needed. The
     /// expiry is kept. The caller must check the key's type and the resulting length.
-    pub fn set_range(
+    pub(crate) fn set_range(
         &mut self,
         key: &[u8],
         offset: usize,
@@ -636,7 +637,7 @@ impl Ctx<'_> {
     }
 
     /// Deletes a key and returns whether it existed. Raises no keyspace notification.
-    pub fn delete(&mut self, key: &[u8]) -> Result<bool, CommandError> {
+    pub(crate) fn delete(&mut self, key: &[u8]) -> Result<bool, CommandError> {
         if self.locate(key).is_none() {
             return Ok(false);
         }
@@ -650,7 +651,7 @@ impl Ctx<'_> {
     }
 
     /// Queues a keyspace notification for a key in database `db`.
-    pub fn notify_in(&mut self, class: u32, event: &'static str, db: u32, key: &[u8]) {
+    pub(crate) fn notify_in(&mut self, class: u32, event: &'static str, db: u32, key: &[u8]) {
         let enabled = self.settings.notify;
         if enabled & class != 0
             && enabled & (notify::KEYSPACE | notify::KEYEVENT) != 0

@@ -13,7 +13,7 @@ pub struct CommandError(pub Cow<'static, str>);
 const NEEDS_NEWER_VERSION: &str = "ERR this command needs a newer cluster version";
 
 /// The error for a reply longer than `REPLY_LEN_MAX`.
-pub const REPLY_TOO_LONG: &str =
+pub(crate) const REPLY_TOO_LONG: &str =
     "ERR the reply exceeds the size limit; nothing was changed: request less data at a time";
 
 /// Formats an argument for an error message. It ends at the first NUL, because Redis prints it as a
@@ -26,58 +26,62 @@ impl CommandError {
     pub const TOO_MUCH: CommandError = CommandError::new(
         "ERR the command's changes exceed the batch size limit; nothing was changed: split it",
     );
-    pub const WRONG_TYPE: CommandError =
+    pub(crate) const WRONG_TYPE: CommandError =
         CommandError::new("WRONGTYPE Operation against a key holding the wrong kind of value");
     pub const SYNTAX: CommandError = CommandError::new("ERR syntax error");
-    pub const NOT_INTEGER: CommandError =
+    pub(crate) const NOT_INTEGER: CommandError =
         CommandError::new("ERR value is not an integer or out of range");
-    pub const NOT_FLOAT: CommandError = CommandError::new("ERR value is not a valid float");
+    pub(crate) const NOT_FLOAT: CommandError = CommandError::new("ERR value is not a valid float");
     pub const NO_KEY: CommandError = CommandError::new("ERR no such key");
-    pub const INDEX: CommandError = CommandError::new("ERR index out of range");
-    pub const OVERFLOW: CommandError =
+    pub(crate) const INDEX: CommandError = CommandError::new("ERR index out of range");
+    pub(crate) const OVERFLOW: CommandError =
         CommandError::new("ERR increment or decrement would overflow");
-    pub const NAN_OR_INF: CommandError =
+    pub(crate) const NAN_OR_INF: CommandError =
         CommandError::new("ERR increment would produce NaN or Infinity");
     pub const STRING_TOO_LONG: CommandError =
         CommandError::new("ERR string exceeds maximum allowed size (proto-max-bulk-len)");
-    pub const OFFSET_OUT_OF_RANGE: CommandError = CommandError::new("ERR offset is out of range");
-    pub const DECREMENT_OVERFLOW: CommandError = CommandError::new("ERR decrement would overflow");
-    pub const LCS_NOT_STRINGS: CommandError =
+    pub(crate) const OFFSET_OUT_OF_RANGE: CommandError =
+        CommandError::new("ERR offset is out of range");
+    pub(crate) const DECREMENT_OVERFLOW: CommandError =
+        CommandError::new("ERR decrement would overflow");
+    pub(crate) const LCS_NOT_STRINGS: CommandError =
         CommandError::new("ERR The specified keys must contain string values");
-    pub const LCS_LEN_AND_IDX: CommandError =
+    pub(crate) const LCS_LEN_AND_IDX: CommandError =
         CommandError::new("ERR If you want both the length and indexes, please just use IDX.");
-    pub const LCS_TOO_LONG: CommandError = CommandError::new("ERR String too long for LCS");
-    pub const LCS_TABLE_TOO_LARGE: CommandError = CommandError::new(
+    pub(crate) const LCS_TOO_LONG: CommandError = CommandError::new("ERR String too long for LCS");
+    pub(crate) const LCS_TABLE_TOO_LARGE: CommandError = CommandError::new(
         "ERR Insufficient memory, transient memory for LCS exceeds proto-max-bulk-len",
     );
-    pub const LCS_NO_MEMORY: CommandError =
+    pub(crate) const LCS_NO_MEMORY: CommandError =
         CommandError::new("ERR Insufficient memory, failed allocating transient memory for LCS");
-    pub const BIT_OFFSET: CommandError =
+    pub(crate) const BIT_OFFSET: CommandError =
         CommandError::new("ERR bit offset is not an integer or out of range");
-    pub const BIT_VALUE: CommandError =
+    pub(crate) const BIT_VALUE: CommandError =
         CommandError::new("ERR bit is not an integer or out of range");
-    pub const BIT_ARGUMENT: CommandError =
+    pub(crate) const BIT_ARGUMENT: CommandError =
         CommandError::new("ERR The bit argument must be 1 or 0.");
-    pub const BITOP_NOT_ONE_KEY: CommandError =
+    pub(crate) const BITOP_NOT_ONE_KEY: CommandError =
         CommandError::new("ERR BITOP NOT must be called with a single source key.");
-    pub const BITFIELD_TYPE: CommandError = CommandError::new(
+    pub(crate) const BITFIELD_TYPE: CommandError = CommandError::new(
         "ERR Invalid bitfield type. Use something like i16 u8. Note that u64 is not supported but i64 is.",
     );
-    pub const BITFIELD_OVERFLOW_TYPE: CommandError =
+    pub(crate) const BITFIELD_OVERFLOW_TYPE: CommandError =
         CommandError::new("ERR Invalid OVERFLOW type specified");
-    pub const BITFIELD_READ_ONLY: CommandError =
+    pub(crate) const BITFIELD_READ_ONLY: CommandError =
         CommandError::new("ERR BITFIELD_RO only supports the GET subcommand");
-    pub const HLL_WRONG_TYPE: CommandError =
+    pub(crate) const HLL_WRONG_TYPE: CommandError =
         CommandError::new("WRONGTYPE Key is not a valid HyperLogLog string value.");
-    pub const HLL_CORRUPT: CommandError =
+    pub(crate) const HLL_CORRUPT: CommandError =
         CommandError::new("INVALIDOBJ Corrupted HLL object detected");
-    pub const HLL_NO_KEY: CommandError = CommandError::new("ERR The specified key does not exist");
-    pub const HLL_NOT_SPARSE: CommandError = CommandError::new("ERR HLL encoding is not sparse");
+    pub(crate) const HLL_NO_KEY: CommandError =
+        CommandError::new("ERR The specified key does not exist");
+    pub(crate) const HLL_NOT_SPARSE: CommandError =
+        CommandError::new("ERR HLL encoding is not sparse");
     pub const OUT_OF_RANGE_POSITIVE: CommandError =
         CommandError::new("ERR value is out of range, must be positive");
     pub const OUT_OF_RANGE: CommandError = CommandError::new("ERR value is out of range");
     pub const DB_INDEX: CommandError = CommandError::new("ERR DB index is out of range");
-    pub const SAME_OBJECT: CommandError =
+    pub(crate) const SAME_OBJECT: CommandError =
         CommandError::new("ERR source and destination objects are the same");
     pub const OOM: CommandError =
         CommandError::new("OOM command not allowed when used memory > 'maxmemory'.");
@@ -93,11 +97,12 @@ impl CommandError {
         CommandError::new("LOADING Redis is loading the dataset in memory");
     pub const READONLY: CommandError =
         CommandError::new("READONLY You can't write against a read only replica.");
-    pub const INVALID_CURSOR: CommandError = CommandError::new("ERR invalid cursor");
-    pub const MIN_MAX_FLOAT: CommandError = CommandError::new("ERR min or max is not a float");
-    pub const MIN_MAX_LEX: CommandError =
+    pub(crate) const INVALID_CURSOR: CommandError = CommandError::new("ERR invalid cursor");
+    pub(crate) const MIN_MAX_FLOAT: CommandError =
+        CommandError::new("ERR min or max is not a float");
+    pub(crate) const MIN_MAX_LEX: CommandError =
         CommandError::new("ERR min or max not valid string range item");
-    pub const SCORE_NAN: CommandError =
+    pub(crate) const SCORE_NAN: CommandError =
         CommandError::new("ERR resulting score is not a number (NaN)");
     /// A blocked command was not served when its node ceased to be the primary.
     pub const UNBLOCKED: CommandError = CommandError::new(
@@ -148,7 +153,7 @@ impl CommandError {
     }
 
     /// Builds the error `ERR invalid expire time in 'name' command`.
-    pub fn expire_time(name: &str) -> CommandError {
+    pub(crate) fn expire_time(name: &str) -> CommandError {
         CommandError::text(format!(
             "ERR invalid expire time in '{}' command",
             name.to_ascii_lowercase()
@@ -157,7 +162,7 @@ impl CommandError {
 
     /// The error for a mutation that needs cluster version `since`. `known` lists the newest
     /// version that each member supports.
-    pub fn vocabulary(since: u32, known: &[(u64, u32)]) -> CommandError {
+    pub(crate) fn vocabulary(since: u32, known: &[(u64, u32)]) -> CommandError {
         let outdated = known.iter().filter(|(_, version)| *version < since);
         let outdated: Vec<_> = outdated.map(|(id, _)| format!("node {id}")).collect();
         CommandError::text(if outdated.is_empty() {

@@ -19,7 +19,7 @@ use super::table::{Command, ReadCommand};
 
 /// The latest expiry time of a field that Redis accepts, in the year 4199. Valkey and Pontoon
 /// accept later ones.
-pub const REDIS_EXPIRE_AT_MAX: u64 = (1 << 46) - 1;
+pub(crate) const REDIS_EXPIRE_AT_MAX: u64 = (1 << 46) - 1;
 
 pub(crate) const COMMANDS: &[Command] = &[
     write::HDEL,

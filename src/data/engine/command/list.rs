@@ -2,7 +2,7 @@
 //! blocking forms in `waiting`.
 
 mod edit;
-pub mod pop;
+pub(crate) mod pop;
 mod read;
 #[cfg(test)]
 mod tests;
@@ -41,7 +41,7 @@ pub(crate) const READS: &[ReadCommand] = &[read::LINDEX, read::LLEN, read::LRANG
 
 /// An end of a list.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum End {
+pub(crate) enum End {
     /// The head, at index 0.
     Left,
     Right,
@@ -49,7 +49,7 @@ pub enum End {
 
 impl End {
     /// Parses LEFT or RIGHT.
-    pub fn parse(arg: &[u8]) -> Result<End, CommandError> {
+    pub(crate) fn parse(arg: &[u8]) -> Result<End, CommandError> {
         if args::is(arg, "right") {
             Ok(End::Right)
         } else if args::is(arg, "left") {

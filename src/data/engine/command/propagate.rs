@@ -122,17 +122,17 @@ impl Record {
     }
 
     /// The number of recorded commands, for [`Record::truncate`].
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.ops.len()
     }
 
     /// Whether no command was recorded since the last call of [`Record::end`].
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.ops.is_empty()
     }
 
     /// Discards all but the first `len` recorded commands.
-    pub fn truncate(&mut self, len: usize) {
+    pub(crate) fn truncate(&mut self, len: usize) {
         self.ops.truncate(len);
     }
 
@@ -207,7 +207,7 @@ impl Record {
     }
 
     /// Resets the per-command state.
-    pub fn begin(&mut self) {
+    pub(crate) fn begin(&mut self) {
         self.expired.clear();
         self.touched = false;
         self.by_changes = false;
@@ -215,7 +215,7 @@ impl Record {
     }
 
     /// Marks the current command as a write, even if it makes no mutation.
-    pub fn touched(&mut self) {
+    pub(crate) fn touched(&mut self) {
         self.touched = true;
     }
 
@@ -262,7 +262,7 @@ impl Record {
 
     /// Takes the commands recorded so far as one [`Unit`], and advances the stream's offset.
     /// Returns `None` if nothing was recorded.
-    pub fn end(&mut self, together: bool) -> Option<Unit> {
+    pub(crate) fn end(&mut self, together: bool) -> Option<Unit> {
         if self.ops.is_empty() {
             return None;
         }

@@ -18,7 +18,7 @@ const WALK_MAX: usize = 512;
 
 /// The count argument of a sampling command.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Count {
+pub(crate) enum Count {
     /// Up to this many distinct elements.
     Distinct(usize),
     /// Exactly this many elements, which may repeat.
@@ -27,7 +27,7 @@ pub enum Count {
 
 impl Count {
     /// Reads a count argument: negative means that elements may repeat.
-    pub fn parse(arg: &[u8]) -> Result<Count, CommandError> {
+    pub(crate) fn parse(arg: &[u8]) -> Result<Count, CommandError> {
         let count = args::int(arg)?;
         if count == i64::MIN {
             return Err(CommandError::text(format!(
@@ -48,7 +48,7 @@ impl Count {
     /// Parses `count [option]` from argument 2 onwards, where `option` is WITHVALUES or WITHSCORES.
     /// Also returns whether the option was given. The option doubles the reply's length, so it
     /// halves the maximum count.
-    pub fn with_option(line: Args<'_>, option: &str) -> Result<(Count, bool), CommandError> {
+    pub(crate) fn with_option(line: Args<'_>, option: &str) -> Result<(Count, bool), CommandError> {
         let count = Count::parse(line[2])?;
         match line[3..] {
             [] => Ok((count, false)),
@@ -66,7 +66,7 @@ impl Count {
 
 /// Passes up to `count` distinct random elements to `visit`. `all` iterates over the collection's
 /// `size` elements, and `draw` draws one at random.
-pub fn distinct<K: Hash + Eq + Copy, V>(
+pub(crate) fn distinct<K: Hash + Eq + Copy, V>(
     rng: &mut SmallRng,
     size: usize,
     count: usize,
@@ -103,7 +103,7 @@ pub fn distinct<K: Hash + Eq + Copy, V>(
 }
 
 /// Calls `write` `count` times. Fails if the reply would exceed [`RANDOM_REPLY_LEN_MAX`].
-pub fn repeated(
+pub(crate) fn repeated(
     out: &mut ReplyBuffer,
     count: usize,
     mut write: impl FnMut(&mut ReplyBuffer),

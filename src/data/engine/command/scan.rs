@@ -19,19 +19,19 @@ use super::{Args, CommandError, Cursor};
 /// A scan option that omits values or scores from the reply (NOVALUES or NOSCORES), and the only
 /// command that accepts it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct NamesOnly {
+pub(crate) struct NamesOnly {
     option: &'static str,
     command: &'static str,
 }
 
 /// HSCAN's option to return fields without their values.
-pub const NOVALUES: NamesOnly = NamesOnly {
+pub(crate) const NOVALUES: NamesOnly = NamesOnly {
     option: "NOVALUES",
     command: "HSCAN",
 };
 
 /// ZSCAN's option to return members without their scores.
-pub const NOSCORES: NamesOnly = NamesOnly {
+pub(crate) const NOSCORES: NamesOnly = NamesOnly {
     option: "NOSCORES",
     command: "ZSCAN",
 };
@@ -97,7 +97,7 @@ impl<'a> ScanArgs<'a> {
     }
 
     /// Whether a name passes the MATCH filter.
-    pub fn matches(&self, name: &[u8]) -> bool {
+    pub(crate) fn matches(&self, name: &[u8]) -> bool {
         self.pattern
             .is_none_or(|pattern| glob::matches(pattern, name))
     }
@@ -167,12 +167,16 @@ impl CollectionCursor {
 }
 
 /// Writes the reply for a missing key: cursor 0 and no elements.
-pub fn nothing(out: &mut ReplyBuffer) {
+pub(crate) fn nothing(out: &mut ReplyBuffer) {
     reply(out, 0, |_| 0);
 }
 
 /// Writes the next cursor, followed by the elements from `write`, which returns their number.
-pub fn reply(out: &mut ReplyBuffer, next: u64, write: impl FnOnce(&mut ReplyBuffer) -> usize) {
+pub(crate) fn reply(
+    out: &mut ReplyBuffer,
+    next: u64,
+    write: impl FnOnce(&mut ReplyBuffer) -> usize,
+) {
     out.array(2);
     out.bulk_uint(next);
     let header = out.deferred();
@@ -186,12 +190,12 @@ pub(crate) fn key_options(args: Args<'_>) -> Result<(ScanArgs<'_>, bool), Comman
 }
 
 /// Parses the options of HSCAN, SSCAN and ZSCAN. Call it only after the key was found.
-pub fn options(args: Args<'_>) -> Result<ScanArgs<'_>, CommandError> {
+pub(crate) fn options(args: Args<'_>) -> Result<ScanArgs<'_>, CommandError> {
     ScanArgs::parse(Cursor::from(args, 3), false)
 }
 
 /// Like [`options`], but also accepts the option `allowed`, and returns whether it was given.
-pub fn options_with(
+pub(crate) fn options_with(
     args: Args<'_>,
     allowed: NamesOnly,
 ) -> Result<(ScanArgs<'_>, bool), CommandError> {

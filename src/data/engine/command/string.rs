@@ -16,7 +16,7 @@ mod tests;
 
 use super::table::{Command, ReadCommand};
 
-pub use range::byte_range;
+pub(crate) use range::byte_range;
 pub(crate) use range::bytes_of;
 
 pub(crate) const COMMANDS: &[Command] = &[

@@ -244,7 +244,7 @@ impl Tracking {
     /// `sender` is the same client, or 0 if a script or expiry made the change. As in Redis, NOLOOP
     /// does not suppress the broadcast of such changes.
     #[inline]
-    pub fn touch(&mut self, key: &[u8], by: u64, sender: u64) {
+    pub(crate) fn touch(&mut self, key: &[u8], by: u64, sender: u64) {
         if !self.reads.is_empty() || !self.prefixes.is_empty() {
             self.record_change(key, by, sender);
         }
@@ -306,14 +306,14 @@ impl Tracking {
 
     /// Whether no invalidation is pending.
     #[inline]
-    pub fn is_quiet(&self) -> bool {
+    pub(crate) fn is_quiet(&self) -> bool {
         self.pending.is_empty() && !self.changed
     }
 
     /// Removes and returns the pending invalidations. Those for BCAST clients are included only if
     /// `include_broadcasts` is set. Callers normally set it once per batch, so that one message
     /// carries many keys.
-    pub fn drain(&mut self, include_broadcasts: bool) -> Vec<Invalidation> {
+    pub(crate) fn drain(&mut self, include_broadcasts: bool) -> Vec<Invalidation> {
         if include_broadcasts && self.changed {
             self.broadcast();
         }

@@ -39,7 +39,7 @@ fn key_id(db: u32, hash: u64) -> u64 {
 impl UncommittedKeys {
     /// Records that `batch` changes a key.
     #[inline]
-    pub fn wrote(&mut self, db: u32, hash: u64, batch: u64) {
+    pub(crate) fn wrote(&mut self, db: u32, hash: u64, batch: u64) {
         self.last = batch;
         if self.batches.back().is_none_or(|(last, _)| *last != batch) {
             let keys = std::mem::take(&mut self.spare);
@@ -53,13 +53,13 @@ impl UncommittedKeys {
     }
 
     /// Records that `batch` changes a whole database.
-    pub fn wrote_db(&mut self, db: u32, batch: u64) {
+    pub(crate) fn wrote_db(&mut self, db: u32, batch: u64) {
         self.last = batch;
         self.databases.insert(db, batch);
     }
 
     /// Records that `batch` changes a system table.
-    pub fn wrote_system(&mut self, batch: u64) {
+    pub(crate) fn wrote_system(&mut self, batch: u64) {
         self.last = batch;
         self.system = batch;
     }

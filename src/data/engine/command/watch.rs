@@ -21,7 +21,7 @@ const SWEEP_BYTES_MIN: usize = 1024 * 1024;
 
 /// The state of a watched key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum State {
+pub(crate) enum State {
     Absent,
     /// Expired, but not deleted yet.
     Expired,
@@ -134,12 +134,12 @@ impl Watches {
         watchers.find(|w| std::ptr::eq(w.dirty.as_ptr(), Arc::as_ptr(dirty)))
     }
 
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.keys == 0
     }
 
     /// Notifies the watchers of a changed key. `after` is its new state.
-    pub fn touch(&mut self, db: u32, key: &[u8], after: State) {
+    pub(crate) fn touch(&mut self, db: u32, key: &[u8], after: State) {
         self.retain_watchers(db, key, |w| w.observe(State::Present, after));
     }
 
@@ -166,7 +166,7 @@ impl Watches {
 
     /// Notifies the watchers in a flushed or swapped database. `change` returns a key's old and new
     /// state.
-    pub fn touch_db(&mut self, db: u32, change: impl Fn(&[u8]) -> (State, State)) {
+    pub(crate) fn touch_db(&mut self, db: u32, change: impl Fn(&[u8]) -> (State, State)) {
         self.retain(|watched_db, key, watcher| {
             if watched_db != db {
                 return true;

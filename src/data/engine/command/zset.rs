@@ -7,13 +7,13 @@
 //! members with a [`Shape`]. A mutation holds exactly the score that later reads return, including
 //! the sign of zero: see [`put`].
 
-pub mod add;
+pub(crate) mod add;
 mod algebra;
 mod query;
 mod random;
 pub mod range;
 mod read;
-pub mod remove;
+pub(crate) mod remove;
 #[cfg(test)]
 mod tests;
 mod waiting;
@@ -71,7 +71,7 @@ pub type Member = (Box<[u8]>, f64);
 
 /// The layout of members in a reply.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Shape {
+pub(crate) enum Shape {
     /// Members without their scores.
     Members,
     /// One flat array of alternating members and scores.
@@ -82,7 +82,7 @@ pub enum Shape {
 
 impl Shape {
     /// The layout for most commands: with scores, RESP3 uses pairs and RESP2 a flat array.
-    pub fn scores(with_scores: bool, out: &ReplyBuffer) -> Shape {
+    fn scores(with_scores: bool, out: &ReplyBuffer) -> Shape {
         match (with_scores, out.is_resp3()) {
             (false, _) => Shape::Members,
             (true, false) => Shape::Flat,
@@ -108,7 +108,7 @@ impl Shape {
 }
 
 /// Writes exactly `len` members as one array.
-pub fn emit<M: AsRef<[u8]>>(
+fn emit<M: AsRef<[u8]>>(
     out: &mut ReplyBuffer,
     len: usize,
     members: impl IntoIterator<Item = (M, f64)>,
@@ -124,7 +124,7 @@ pub fn emit<M: AsRef<[u8]>>(
 ///
 /// Redis turns -0 into 0 in a listpack but not in a skiplist, and clients can see the difference.
 /// The score is normalized here, so that the mutation carries its final value.
-pub fn put(ctx: &mut Ctx<'_>, key: &[u8], member: &[u8], score: f64) -> Result<(), CommandError> {
+fn put(ctx: &mut Ctx<'_>, key: &[u8], member: &[u8], score: f64) -> Result<(), CommandError> {
     let negative_zero = score == 0.0 && score.is_sign_negative();
     let score = if negative_zero && !is_skiplist_with(ctx, key, member)? {
         0.0
@@ -152,7 +152,7 @@ fn is_skiplist_with(ctx: &Ctx<'_>, key: &[u8], member: &[u8]) -> Result<bool, Co
 
 /// Replaces a key of any type with a sorted set of `members`, and raises the keyspace notification
 /// `event`. If there are no members, deletes the key instead.
-pub fn replace(
+pub(crate) fn replace(
     ctx: &mut Ctx<'_>,
     key: &[u8],
     members: &[Member],

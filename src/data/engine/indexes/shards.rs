@@ -15,7 +15,7 @@ use pontoon_search::shards::{OUTDATED, expected_checksum};
 use crate::EngineState;
 use crate::command::Args;
 
-pub const NEEDS_UPGRADE: Error =
+const NEEDS_UPGRADE: Error =
     Error::new("ERR search with shards needs cluster version 6 on every shard; upgrade all nodes");
 
 /// The bytes of all definitions of a service with shards, which travel with its users and settings.

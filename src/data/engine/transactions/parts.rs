@@ -22,7 +22,7 @@ use pontoon_keyspace::system::Table;
 use pontoon_keyspace::transactions::{Intent, Stamp, Ticket, intents, keys_of};
 use pontoon_resp::slot;
 
-pub use self::step::{Draft, TOO_LARGE};
+pub use self::step::Draft;
 use super::tentative::Changes;
 use super::{Receipt, decisions, delete, depend_on, mark_step, put, queue};
 use crate::EngineState;

@@ -21,7 +21,7 @@ use crate::command::blocking;
 use crate::command::table::{self, Flags, Spec, key};
 
 /// A waiter loses its place unless it tries again within this time.
-pub const PLACE_TIMEOUT: Duration = Duration::from_secs(2);
+const PLACE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Each waiter is in the line of each of its keys, which is named by the key's hash. These two
 /// lines are for those that hold back all new parts, and those that wait for any intent.

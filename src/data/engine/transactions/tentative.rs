@@ -116,7 +116,7 @@ pub(crate) fn preview<'a, T>(
 ///
 /// # Errors
 /// Fails if a mutation is refused. The caller must then undo the others.
-pub fn apply(state: &mut EngineState, changes: &Changes) -> Result<(), CommandError> {
+pub(crate) fn apply(state: &mut EngineState, changes: &Changes) -> Result<(), CommandError> {
     let events = state.pending.events.len();
     let mut ctx = state.ctx(0);
     for mutation in Reader::new(&changes.mutations) {

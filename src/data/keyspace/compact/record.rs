@@ -68,7 +68,7 @@ impl<'a> Record<'a> {
     /// Builds the record of a string written by SET. Returns `None` if the record would be too
     /// long, or would use more memory than an [`Entry`].
     #[inline]
-    pub fn from_string(
+    pub(crate) fn from_string(
         key: &'a [u8],
         value: &'a [u8],
         expire_at: u64,
@@ -103,7 +103,7 @@ impl<'a> Record<'a> {
 
     /// Packs an entry into a record whose payload is written to `buffer`. Returns `None` if the
     /// value cannot be packed, or if packing would save no memory.
-    pub fn pack(entry: &'a Entry, buffer: &'a mut Vec<u8>) -> Option<Self> {
+    pub(crate) fn pack(entry: &'a Entry, buffer: &'a mut Vec<u8>) -> Option<Self> {
         buffer.clear();
         let elements = entry.value.view().elements();
         let kind = match &entry.value {
@@ -125,7 +125,7 @@ impl<'a> Record<'a> {
         record.saves_memory().then_some(record)
     }
 
-    pub fn unpack(&self) -> Entry {
+    pub(crate) fn unpack(&self) -> Entry {
         let payload = self.payload;
         let mut value = match self.kind {
             Kind::String => Value::Str(Str::new(payload)),
@@ -150,7 +150,7 @@ impl<'a> Record<'a> {
 
     /// Reads the record at the start of `bytes`.
     #[inline(always)]
-    pub fn read(bytes: &'a [u8], expire_at: u64) -> Self {
+    pub(crate) fn read(bytes: &'a [u8], expire_at: u64) -> Self {
         let (key_len, at) = read_len(bytes, FIXED_LEN);
         let (payload_len, at) = read_len(bytes, at);
         let (key, rest) = bytes[at..].split_at(key_len);
@@ -166,7 +166,7 @@ impl<'a> Record<'a> {
 
     /// Writes the record at the start of `out`.
     #[inline]
-    pub fn write(&self, out: &mut [u8]) {
+    pub(crate) fn write(&self, out: &mut [u8]) {
         debug_assert!(self.encoded_len() <= RECORD_LEN_MAX);
         write_access(out, self.access);
         out[ACCESS_LEN] = self.kind as u8;
@@ -185,19 +185,19 @@ impl<'a> Record<'a> {
     }
 
     #[inline]
-    pub fn encoded_len(&self) -> usize {
+    pub(crate) fn encoded_len(&self) -> usize {
         let with_len = |bytes: &[u8]| 1 + usize::from(bytes.len() >= 0x80) + bytes.len();
         FIXED_LEN + with_len(self.key) + with_len(self.payload)
     }
 
     /// The value, if it is a string.
     #[inline]
-    pub fn string(&self) -> Option<&'a [u8]> {
+    pub(crate) fn string(&self) -> Option<&'a [u8]> {
         matches!(self.kind, Kind::String | Kind::EditedString).then_some(self.payload)
     }
 
     /// Returns a collection's [`Coll::generation`], or `None` for a string.
-    pub fn generation(&self) -> Option<u64> {
+    pub(crate) fn generation(&self) -> Option<u64> {
         match self.kind {
             Kind::String | Kind::EditedString => None,
             Kind::Cold => Summary::of_record(self).generation,
@@ -205,7 +205,7 @@ impl<'a> Record<'a> {
         }
     }
 
-    pub fn type_name(&self) -> &'static str {
+    pub(crate) fn type_name(&self) -> &'static str {
         match self.kind {
             Kind::String | Kind::EditedString => "string",
             Kind::List => "list",
@@ -219,7 +219,7 @@ impl<'a> Record<'a> {
     /// Returns the memory usage in bytes that this key would have as an [`Entry`]. For a
     /// collection this is a close lower bound, because the spare capacity of its vector is unknown.
     #[inline]
-    pub fn classic_bytes(&self) -> usize {
+    pub(crate) fn classic_bytes(&self) -> usize {
         let spilled = |bytes: &[u8]| match bytes.len() {
             0..=INLINE_MAX => 0,
             len => alloc_size(len),

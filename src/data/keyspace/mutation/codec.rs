@@ -54,7 +54,7 @@ pub const PIECE_LEN_MAX: usize = ENTRY_LEN_MAX - 1024;
 
 impl Writer {
     /// Splits the buffer into pieces of at most `max` bytes. An empty buffer gives one empty piece.
-    pub fn pieces(&self, max: usize) -> Vec<Piece<'_>> {
+    fn pieces(&self, max: usize) -> Vec<Piece<'_>> {
         let mut pieces = Vec::with_capacity(self.cuts.len() + 1);
         let inner = self.cuts.iter().filter(|&&cut| cut < self.buf.len());
         let mut from = 0;
@@ -345,18 +345,18 @@ pub fn put_u64(buf: &mut Vec<u8>, mut n: u64) {
 }
 
 /// Appends a stream ID.
-pub fn put_id(buf: &mut Vec<u8>, id: u128) {
+pub(crate) fn put_id(buf: &mut Vec<u8>, id: u128) {
     put_u64(buf, (id >> 64) as u64);
     put_u64(buf, id as u64);
 }
 
 /// Reads a stream ID and advances `rest`.
-pub fn get_id(rest: &mut &[u8]) -> Result<u128, Error> {
+pub(crate) fn get_id(rest: &mut &[u8]) -> Result<u128, Error> {
     Ok(u128::from(get_u64(rest)?) << 64 | u128::from(get_u64(rest)?))
 }
 
 /// Appends a number that may be absent.
-pub fn put_option(buf: &mut Vec<u8>, n: Option<u64>) {
+pub(crate) fn put_option(buf: &mut Vec<u8>, n: Option<u64>) {
     buf.push(n.is_some().into());
     if let Some(n) = n {
         put_u64(buf, n);
@@ -364,7 +364,7 @@ pub fn put_option(buf: &mut Vec<u8>, n: Option<u64>) {
 }
 
 /// Reads an optional number and advances `rest`.
-pub fn get_option(rest: &mut &[u8]) -> Result<Option<u64>, Error> {
+pub(crate) fn get_option(rest: &mut &[u8]) -> Result<Option<u64>, Error> {
     match get_u64(rest)? {
         0 => Ok(None),
         _ => Ok(Some(get_u64(rest)?)),

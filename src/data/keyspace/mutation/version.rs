@@ -109,7 +109,7 @@ fn parse_entry(entry: &[u8]) -> (u32, String) {
 }
 
 /// The cluster version that a system table value records.
-pub fn of_entry(entry: &[u8]) -> u32 {
+pub(crate) fn of_entry(entry: &[u8]) -> u32 {
     parse_entry(entry).0
 }
 

@@ -23,7 +23,11 @@ const INVALID_SCORE: Error = Error::Corrupt("invalid score");
 
 /// Decodes a value whose type byte, `kind`, has already been read. Redis and Valkey use type 22
 /// differently; this function assumes Valkey's meaning, as Pontoon's DUMP does.
-pub fn value<R: Read>(input: &mut Input<R>, kind: u8, limits: &Limits) -> Result<Value, Error> {
+pub(crate) fn value<R: Read>(
+    input: &mut Input<R>,
+    kind: u8,
+    limits: &Limits,
+) -> Result<Value, Error> {
     let family = match kind {
         kind::VALKEY_HASH_EXPIRING => Family::Valkey,
         _ => Family::Redis,

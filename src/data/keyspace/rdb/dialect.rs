@@ -53,7 +53,7 @@ pub enum Dialect {
 impl ValueRef<'_> {
     /// Returns the dialect in which DUMP writes the value: Redis 7.2's, unless the value uses a
     /// feature that needs a newer format.
-    pub fn dialect(self) -> Dialect {
+    pub(crate) fn dialect(self) -> Dialect {
         match self {
             ValueRef::Hash(hash) if hash.expiring() > 0 => Dialect::Valkey9,
             ValueRef::Stream(stream) if stream.has_released() => Dialect::Redis88,

@@ -17,12 +17,12 @@ use crate::types::view::parse_int;
 use crate::types::{Hash, Limits, Set, ZSet};
 
 /// Returns the RDB type byte that DUMP writes for this value.
-pub fn kind(value: ValueRef<'_>) -> u8 {
+pub(crate) fn kind(value: ValueRef<'_>) -> u8 {
     kind_as(value.dialect(), value)
 }
 
 /// Returns the RDB type byte of the encoding that [`body_as`] writes for this value.
-pub fn kind_as(dialect: Dialect, value: ValueRef<'_>) -> u8 {
+pub(crate) fn kind_as(dialect: Dialect, value: ValueRef<'_>) -> u8 {
     match value {
         ValueRef::Str(_) => kind::STRING,
         ValueRef::Module(_) => kind::MODULE,
@@ -52,7 +52,7 @@ pub fn kind_as(dialect: Dialect, value: ValueRef<'_>) -> u8 {
 
 /// Appends the value in the encoding that [`kind_as`] selects, without the type byte. Parts that
 /// the dialect cannot represent are omitted.
-pub fn body_as(dialect: Dialect, value: ValueRef<'_>, limits: &Limits, out: &mut Vec<u8>) {
+pub(crate) fn body_as(dialect: Dialect, value: ValueRef<'_>, limits: &Limits, out: &mut Vec<u8>) {
     match value {
         ValueRef::Str(string) if string.encoding() == "int" => {
             put_int(out, string.as_int().unwrap_or_default());
@@ -132,7 +132,7 @@ pub(super) fn put_zset(out: &mut Vec<u8>, zset: &ZSet) {
 
 /// Appends a list's elements as quicklist nodes, and returns the number of nodes. Each node is as
 /// full as `list-max-listpack-size` allows. An element above that size gets a node of its own.
-pub fn put_list_nodes<'a>(
+fn put_list_nodes<'a>(
     elements: impl Iterator<Item = &'a [u8]>,
     limits: &Limits,
     out: &mut Vec<u8>,

@@ -69,7 +69,7 @@ impl<R: Read> Input<R> {
     }
 
     /// The checksum of all bytes consumed so far.
-    pub fn checksum(&self) -> u64 {
+    pub(crate) fn checksum(&self) -> u64 {
         self.checksum.value()
     }
 
@@ -79,7 +79,7 @@ impl<R: Read> Input<R> {
     }
 
     /// Starts a new value: resets the decompression budget and clears the previous value's error.
-    pub fn next_value(&mut self) {
+    pub(crate) fn next_value(&mut self) {
         self.decompression_budget = BATCH_LEN_MAX;
         self.fault = None;
     }
@@ -99,7 +99,7 @@ impl<R: Read> Input<R> {
     }
 
     /// Returns the underlying reader, positioned after the last byte that was consumed.
-    pub fn into_inner(self) -> R {
+    pub(crate) fn into_inner(self) -> R {
         self.inner
     }
 
@@ -237,12 +237,12 @@ impl<R: Read> Input<R> {
     }
 
     /// Reads a little-endian binary double.
-    pub fn double(&mut self) -> Result<f64, Error> {
+    pub(crate) fn double(&mut self) -> Result<f64, Error> {
         Ok(f64::from_le_bytes(self.array()?))
     }
 
     /// Reads a double as length-prefixed text, which sorted sets used before RDB version 8.
-    pub fn double_text(&mut self) -> Result<f64, Error> {
+    pub(crate) fn double_text(&mut self) -> Result<f64, Error> {
         match self.byte()? {
             253 => Ok(f64::NAN),
             254 => Ok(f64::INFINITY),
@@ -257,7 +257,7 @@ impl<R: Read> Input<R> {
     }
 
     /// Reads a little-endian 64-bit number.
-    pub fn u64(&mut self) -> Result<u64, Error> {
+    pub(crate) fn u64(&mut self) -> Result<u64, Error> {
         Ok(u64::from_le_bytes(self.array()?))
     }
 }

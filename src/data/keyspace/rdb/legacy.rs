@@ -20,7 +20,7 @@ fn take<'a>(rest: &mut &'a [u8], len: usize, error: Error) -> Result<&'a [u8], E
 }
 
 /// The entries of a ziplist.
-pub fn ziplist(blob: &[u8]) -> Result<impl Iterator<Item = Result<View<'_>, Error>>, Error> {
+pub(crate) fn ziplist(blob: &[u8]) -> Result<impl Iterator<Item = Result<View<'_>, Error>>, Error> {
     let (head, body) = blob.split_first_chunk::<10>().ok_or(INVALID_ZIPLIST)?;
     let (&end, mut rest) = body.split_last().ok_or(INVALID_ZIPLIST)?;
     if le_int(&head[..4]) as u32 as usize != blob.len() || end != END {
@@ -74,7 +74,7 @@ fn read_ziplist_entry<'a>(rest: &mut &'a [u8]) -> Result<View<'a>, Error> {
 }
 
 /// Iterates over a zipmap, yielding fields and values alternately.
-pub fn zipmap(blob: &[u8]) -> Result<impl Iterator<Item = Result<View<'_>, Error>>, Error> {
+pub(crate) fn zipmap(blob: &[u8]) -> Result<impl Iterator<Item = Result<View<'_>, Error>>, Error> {
     // Skip the first byte, a count of pairs that is valid only up to 253.
     let (_, mut rest) = blob.split_first().ok_or(INVALID_ZIPMAP)?;
     let mut is_value = false;
@@ -108,7 +108,7 @@ fn read_zipmap_entry<'a>(rest: &mut &'a [u8], is_value: bool) -> Result<&'a [u8]
 }
 
 /// Iterates over the integers of an intset, and checks that they are in ascending order.
-pub fn intset(blob: &[u8]) -> Result<impl Iterator<Item = Result<View<'_>, Error>>, Error> {
+pub(crate) fn intset(blob: &[u8]) -> Result<impl Iterator<Item = Result<View<'_>, Error>>, Error> {
     let (head, body) = blob.split_first_chunk::<8>().ok_or(INVALID_INTSET)?;
     let width = le_int(&head[..4]) as usize;
     let count = le_int(&head[4..]) as u32 as usize;
@@ -130,7 +130,7 @@ pub fn intset(blob: &[u8]) -> Result<impl Iterator<Item = Result<View<'_>, Error
 }
 
 /// Encodes ascending integers as an intset of the smallest width that holds them all.
-pub fn put_intset(ints: &[i64]) -> Vec<u8> {
+pub(crate) fn put_intset(ints: &[i64]) -> Vec<u8> {
     let within = |min: i64, max: i64| ints.iter().all(|int| (min..=max).contains(int));
     let width = if within(i16::MIN.into(), i16::MAX.into()) {
         2

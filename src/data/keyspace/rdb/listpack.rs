@@ -16,13 +16,13 @@ const UNKNOWN_COUNT: u16 = u16::MAX;
 const INVALID_LISTPACK: Error = Error::Corrupt("invalid listpack");
 
 /// An iterator that validates the entries of a listpack as it reads them.
-pub struct Entries<'a> {
+pub(crate) struct Entries<'a> {
     rest: &'a [u8],
     remaining: Option<u64>,
 }
 
 /// Checks a listpack's header and terminator, and returns an iterator over its entries.
-pub fn entries(blob: &[u8]) -> Result<Entries<'_>, Error> {
+pub(crate) fn entries(blob: &[u8]) -> Result<Entries<'_>, Error> {
     let (&[a, b, c, d, e, f], rest) = blob
         .split_first_chunk::<HEADER_LEN>()
         .ok_or(INVALID_LISTPACK)?;
@@ -157,7 +157,7 @@ fn put_back_len(out: &mut [u8], mut size: usize) {
 
 /// A listpack that is being written.
 #[derive(Default)]
-pub struct Builder {
+pub(crate) struct Builder {
     body: Vec<u8>,
     count: usize,
     dialect: Dialect,
@@ -165,7 +165,7 @@ pub struct Builder {
 
 impl Builder {
     /// An empty listpack for servers of this dialect.
-    pub fn new(dialect: Dialect) -> Builder {
+    pub(crate) fn new(dialect: Dialect) -> Builder {
         Builder {
             dialect,
             ..Builder::default()
@@ -173,7 +173,7 @@ impl Builder {
     }
 
     /// Appends an entry. The canonical text of an integer is stored as an integer.
-    pub fn push(&mut self, bytes: &[u8]) {
+    pub(crate) fn push(&mut self, bytes: &[u8]) {
         match parse_int(bytes) {
             Some(int) => self.push_int(int),
             None => self.push_bytes(bytes),
@@ -181,7 +181,7 @@ impl Builder {
     }
 
     /// Appends an integer.
-    pub fn push_int(&mut self, int: i64) {
+    pub(crate) fn push_int(&mut self, int: i64) {
         let at = self.body.len();
         let bytes = int.to_le_bytes();
         let (tag, len) = match int {
@@ -233,23 +233,23 @@ impl Builder {
     }
 
     /// Appends all entries of `other`.
-    pub fn append(&mut self, other: Builder) {
+    pub(crate) fn append(&mut self, other: Builder) {
         self.body.extend_from_slice(&other.body);
         self.count += other.count;
     }
 
     /// The current size in bytes, including the header and the terminator.
-    pub fn size(&self) -> usize {
+    pub(crate) fn size(&self) -> usize {
         HEADER_LEN + self.body.len() + 1
     }
 
     /// The number of entries so far.
-    pub fn count(&self) -> usize {
+    pub(crate) fn count(&self) -> usize {
         self.count
     }
 
     /// Returns the encoded listpack.
-    pub fn finish(self) -> Vec<u8> {
+    pub(crate) fn finish(self) -> Vec<u8> {
         let mut blob = Vec::with_capacity(self.size());
         blob.extend_from_slice(&(self.size() as u32).to_le_bytes());
         let count = u16::try_from(self.count).unwrap_or(UNKNOWN_COUNT);

@@ -14,7 +14,7 @@ const HASH_BITS: u32 = 13;
 
 /// Decompresses to exactly `len` bytes. Memory grows with the actual output, which is at most 88
 /// times the input: a back reference of three bytes yields up to 264.
-pub fn decompress(input: &[u8], len: usize) -> Result<Vec<u8>, Error> {
+pub(crate) fn decompress(input: &[u8], len: usize) -> Result<Vec<u8>, Error> {
     const INVALID_LZF: Error = Error::Corrupt("invalid compressed string");
     let mut out: Vec<u8> = Vec::with_capacity(len.min(input.len() * 2));
     let mut rest = input;
@@ -65,7 +65,7 @@ pub fn decompress(input: &[u8], len: usize) -> Result<Vec<u8>, Error> {
 }
 
 /// Compresses `input`. Returns `None` if the result would exceed `max` bytes.
-pub fn compress(input: &[u8], max: usize) -> Option<Vec<u8>> {
+pub(crate) fn compress(input: &[u8], max: usize) -> Option<Vec<u8>> {
     // Size the hash table to the input: clearing a full-size table would cost more than compressing
     // a short string.
     let bits = (input.len().max(1).ilog2() + 4).min(HASH_BITS);

@@ -54,7 +54,7 @@ pub fn put_plain(out: &mut Vec<u8>, bytes: &[u8]) {
 }
 
 /// Appends an integer as a string.
-pub fn put_int(out: &mut Vec<u8>, int: i64) {
+pub(crate) fn put_int(out: &mut Vec<u8>, int: i64) {
     if !put_small_int(out, int) {
         put_plain(out, &View::int(int));
     }

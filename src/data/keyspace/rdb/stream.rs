@@ -286,7 +286,7 @@ fn infer_entries_read(stream: &Stream, id: Id) -> Option<u64> {
 // ---- writing -------------------------------------------------------------------------------------
 
 /// Returns the RDB type byte with which streams are written in `dialect`.
-pub fn kind_as(dialect: Dialect) -> u8 {
+pub(crate) fn kind_as(dialect: Dialect) -> u8 {
     match dialect {
         Dialect::Redis88 => kind::STREAM_5,
         _ => kind::STREAM_3,
@@ -294,7 +294,7 @@ pub fn kind_as(dialect: Dialect) -> u8 {
 }
 
 /// Appends a stream in the RDB encoding that [`kind_as`] selects for `dialect`.
-pub fn encode_as(dialect: Dialect, stream: &Stream, limits: &Limits, out: &mut Vec<u8>) {
+pub(crate) fn encode_as(dialect: Dialect, stream: &Stream, limits: &Limits, out: &mut Vec<u8>) {
     encode_for(dialect.into(), stream, limits, out);
 }
 

@@ -12,7 +12,7 @@ use super::hash_table::Keyed;
 use super::size::{alloc_size, relocate_bytes};
 
 /// Maximum length in bytes of a string that is stored inline, without an allocation.
-pub const INLINE_MAX: usize = 22;
+pub(crate) const INLINE_MAX: usize = 22;
 
 /// An immutable byte string: a key, or a member of a set.
 #[derive(Clone)]

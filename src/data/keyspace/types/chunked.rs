@@ -12,7 +12,7 @@ const CHUNK_LEN: usize = 512;
 
 /// A dense, growable array whose growth has no long pauses.
 #[derive(Debug)]
-pub struct Chunked<T> {
+pub(crate) struct Chunked<T> {
     chunks: Vec<Vec<T>>,
     len: usize,
 }
@@ -36,17 +36,17 @@ impl<T: Clone> Clone for Chunked<T> {
 }
 
 impl<T> Chunked<T> {
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.len
     }
 
     /// The item at `index`; panics beyond the end.
-    pub fn at(&self, index: usize) -> &T {
+    pub(crate) fn at(&self, index: usize) -> &T {
         &self.chunks[index / CHUNK_LEN][index % CHUNK_LEN]
     }
 
     /// The item at `index`; panics beyond the end.
-    pub fn at_mut(&mut self, index: usize) -> &mut T {
+    pub(crate) fn at_mut(&mut self, index: usize) -> &mut T {
         &mut self.chunks[index / CHUNK_LEN][index % CHUNK_LEN]
     }
 
@@ -60,7 +60,7 @@ impl<T> Chunked<T> {
     }
 
     /// Adds an item at the end.
-    pub fn push(&mut self, item: T) {
+    pub(crate) fn push(&mut self, item: T) {
         let chunk = self.len / CHUNK_LEN;
         if chunk == self.chunks.len() {
             self.chunks.push(if chunk == 0 {
@@ -83,7 +83,7 @@ impl<T> Chunked<T> {
     }
 
     /// Removes and returns the last item.
-    pub fn pop(&mut self) -> Option<T> {
+    pub(crate) fn pop(&mut self) -> Option<T> {
         let last = self.len.checked_sub(1)?;
         let chunk = &mut self.chunks[last / CHUNK_LEN];
         let item = chunk.pop();
@@ -96,7 +96,7 @@ impl<T> Chunked<T> {
     }
 
     /// Removes the item at `index`, and moves the last item there. Panics beyond the end.
-    pub fn swap_remove(&mut self, index: usize) -> T {
+    pub(crate) fn swap_remove(&mut self, index: usize) -> T {
         let last = self.pop().expect("swap_remove needs an item");
         if index == self.len {
             last
@@ -106,12 +106,12 @@ impl<T> Chunked<T> {
     }
 
     /// All items, in order of index.
-    pub fn iter(&self) -> impl Iterator<Item = &T> {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = &T> {
         self.chunks.iter().flatten()
     }
 
     /// The heap bytes of the chunks, excluding the items' own allocations.
-    pub fn heap_bytes(&self) -> usize {
+    pub(crate) fn heap_bytes(&self) -> usize {
         match self.chunks.first() {
             None => 0,
             Some(first) => {

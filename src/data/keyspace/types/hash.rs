@@ -244,7 +244,7 @@ impl Hash {
 
     /// Returns the name that OBJECT ENCODING reports: "listpack", "listpackex" (with expiring
     /// fields) or "hashtable".
-    pub fn encoding(&self) -> &'static str {
+    pub(crate) fn encoding(&self) -> &'static str {
         match &self.0 {
             Repr::Pack(pack) if pack.oversized => "hashtable",
             Repr::Pack(pack) if pack.expiring() == 0 => "listpack",

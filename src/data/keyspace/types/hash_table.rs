@@ -42,7 +42,7 @@ const WIDE_POSITION_SHIFT: u32 = 16;
 const DEPTH_MAX: u32 = u64::BITS - POSITION_SHIFT;
 /// The number of partitions, by the top bits of the hash, from which a table is bulk-built. Each is
 /// small enough to be sorted within the CPU cache.
-pub const PARTS: usize = 1 << PARTS_BITS;
+pub(crate) const PARTS: usize = 1 << PARTS_BITS;
 const PARTS_BITS: u32 = 6;
 /// The number of tags (the low 16 bits of items' hashes) that one vectorized step compares.
 const TAG_GROUP_LEN: usize = 16;
@@ -112,7 +112,7 @@ impl<T: Keyed> Table<T> {
     }
 
     /// The item with this key. The caller must not change its key.
-    pub fn find_mut(&mut self, hash: u64, key: &[u8]) -> Option<&mut T> {
+    pub(crate) fn find_mut(&mut self, hash: u64, key: &[u8]) -> Option<&mut T> {
         self.raw.find_mut(hash, |item| item.key() == key)
     }
 
@@ -126,18 +126,18 @@ impl<T: Keyed> Table<T> {
     }
 
     /// Inserts an item whose key is known to be absent.
-    pub fn insert_new(&mut self, hash: u64, item: T, seed: &Seed) {
+    pub(crate) fn insert_new(&mut self, hash: u64, item: T, seed: &Seed) {
         debug_assert_eq!(hash, seed.hash(item.key()));
         self.raw.insert(hash, item, |item| seed.hash(item.key()));
     }
 
     /// Which of the [`PARTS`] of [`RawTable::of_parts`] a hash belongs to.
-    pub fn part(hash: u64) -> usize {
+    pub(crate) fn part(hash: u64) -> usize {
         (hash >> (u64::BITS - PARTS_BITS)) as usize
     }
 
     /// Removes and returns the item with this key.
-    pub fn remove(&mut self, hash: u64, key: &[u8]) -> Option<T> {
+    pub(crate) fn remove(&mut self, hash: u64, key: &[u8]) -> Option<T> {
         self.raw.remove(hash, |item| item.key() == key)
     }
 
@@ -149,13 +149,19 @@ impl<T: Keyed> Table<T> {
     /// Visits about `count` items in hash order, starting at `cursor` (0 for the first call). It
     /// visits at least one item if any remain. Items whose hashes have the same [`position`] are
     /// always visited in the same call. Returns the next cursor, or 0 at the end.
-    pub fn scan(&self, seed: &Seed, cursor: u64, count: usize, visit: impl FnMut(&T)) -> u64 {
+    pub(crate) fn scan(
+        &self,
+        seed: &Seed,
+        cursor: u64,
+        count: usize,
+        visit: impl FnMut(&T),
+    ) -> u64 {
         self.raw
             .scan(cursor, count, |item| seed.hash(item.key()), visit)
     }
 
     /// A uniformly random item, or `None` if the table is empty.
-    pub fn random(&self, rng: &mut (impl RngCore + ?Sized)) -> Option<&T> {
+    pub(crate) fn random(&self, rng: &mut (impl RngCore + ?Sized)) -> Option<&T> {
         self.raw.random(rng)
     }
 
@@ -184,7 +190,7 @@ impl<T: Keyed> Table<T> {
     }
 
     /// The heap bytes of the table, excluding the items' own allocations.
-    pub fn heap_bytes(&self) -> usize {
+    pub(crate) fn heap_bytes(&self) -> usize {
         self.raw.heap_bytes()
     }
 }

@@ -9,7 +9,7 @@ use super::size::{reserve_class, shrink_class, vec_bytes};
 
 /// A set of integers, stored as a sorted array of 16-, 32- or 64-bit values.
 #[derive(Clone)]
-pub struct IntSet(Repr);
+pub(crate) struct IntSet(Repr);
 
 #[derive(Clone)]
 enum Repr {
@@ -31,7 +31,7 @@ impl fmt::Debug for IntSet {
 }
 
 impl IntSet {
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         match &self.0 {
             Repr::I16(v) => v.len(),
             Repr::I32(v) => v.len(),
@@ -39,16 +39,16 @@ impl IntSet {
         }
     }
 
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.len() == 0
     }
 
-    pub fn contains(&self, value: i64) -> bool {
+    pub(crate) fn contains(&self, value: i64) -> bool {
         self.search(value).is_ok()
     }
 
     /// Adds `value`. Returns whether it was new.
-    pub fn insert(&mut self, value: i64) -> bool {
+    pub(crate) fn insert(&mut self, value: i64) -> bool {
         self.widen(value);
         let Err(at) = self.search(value) else {
             return false;
@@ -62,7 +62,7 @@ impl IntSet {
     }
 
     /// Removes `value`. Returns whether it was present.
-    pub fn remove(&mut self, value: i64) -> bool {
+    pub(crate) fn remove(&mut self, value: i64) -> bool {
         let Ok(at) = self.search(value) else {
             return false;
         };
@@ -75,7 +75,7 @@ impl IntSet {
     }
 
     /// The integer at `index` in ascending order.
-    pub fn get(&self, index: usize) -> Option<i64> {
+    pub(crate) fn get(&self, index: usize) -> Option<i64> {
         match &self.0 {
             Repr::I16(v) => v.get(index).map(|&i| i.into()),
             Repr::I32(v) => v.get(index).map(|&i| i.into()),
@@ -84,11 +84,11 @@ impl IntSet {
     }
 
     /// All integers, ascending.
-    pub fn iter(&self) -> impl Iterator<Item = i64> {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = i64> {
         (0..self.len()).map_while(|index| self.get(index))
     }
 
-    pub fn heap_bytes(&self) -> usize {
+    pub(crate) fn heap_bytes(&self) -> usize {
         match &self.0 {
             Repr::I16(v) => vec_bytes(v),
             Repr::I32(v) => vec_bytes(v),

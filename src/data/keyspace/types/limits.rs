@@ -34,7 +34,7 @@ pub struct Limits {
 
 impl Limits {
     /// Returns the default limits, with the given hash seed.
-    pub const fn new(seed: Seed) -> Self {
+    pub(crate) const fn new(seed: Seed) -> Self {
         Self {
             seed,
             hash_max_listpack_entries: 128,

@@ -94,7 +94,7 @@ impl List {
 
     /// Returns the position (the integer sort key in the store) of the first element. If the
     /// positions have no gaps, element `i` has position `first_pos() + i`.
-    pub fn first_pos(&self) -> i64 {
+    pub(crate) fn first_pos(&self) -> i64 {
         match self.len {
             0 => self.first,
             _ => (self.label(0) >> 64) as i64,
@@ -102,7 +102,7 @@ impl List {
     }
 
     /// Assigns consecutive positions to all elements, starting at `first_pos`.
-    pub fn set_first_pos(&mut self, first_pos: i64) {
+    pub(crate) fn set_first_pos(&mut self, first_pos: i64) {
         self.labels = None;
         self.add_to_numbers(0..self.chunks.len(), first_pos - self.first);
         self.first = first_pos;
@@ -170,7 +170,7 @@ impl List {
     }
 
     /// Removes and returns the first element. The other positions do not change.
-    pub fn pop_front(&mut self, limits: &Limits) -> Option<Box<[u8]>> {
+    pub(crate) fn pop_front(&mut self, limits: &Limits) -> Option<Box<[u8]>> {
         if self.is_empty() || self.labels.is_some() {
             return Some(self.remove_labelled(0, limits)?.1);
         }
@@ -195,7 +195,7 @@ impl List {
     }
 
     /// Replaces element `i` and returns its old value. Returns `None` if `i` is out of range.
-    pub fn set(&mut self, i: usize, value: &[u8], limits: &Limits) -> Option<Box<[u8]>> {
+    pub(crate) fn set(&mut self, i: usize, value: &[u8], limits: &Limits) -> Option<Box<[u8]>> {
         let (mut chunk_index, mut k) = self.locate(i)?;
         let chunk = &self.chunks[chunk_index];
         let start = chunk.offset(k);
@@ -232,7 +232,7 @@ impl List {
     /// Inserts an element at index `i`, and returns the side that moved. If `i < len / 2`, the
     /// elements before it move one position down; otherwise the others move one up. Panics if `i >
     /// len`.
-    pub fn insert(&mut self, i: usize, value: &[u8], limits: &Limits) -> Shift {
+    pub(crate) fn insert(&mut self, i: usize, value: &[u8], limits: &Limits) -> Shift {
         assert!(i <= self.len, "insertion at {i} of {}", self.len);
         let shift = self.shorter_side(i);
         self.make_contiguous();
@@ -281,7 +281,7 @@ impl List {
     /// Removes element `i`, and returns it with the side that moved. If `i < len / 2`, the elements
     /// before it move one position up; otherwise those after it move one down. Returns `None` if
     /// `i` is out of range.
-    pub fn remove(&mut self, i: usize, limits: &Limits) -> Option<(Box<[u8]>, Shift)> {
+    pub(crate) fn remove(&mut self, i: usize, limits: &Limits) -> Option<(Box<[u8]>, Shift)> {
         let shift = self.shorter_side(i);
         self.make_contiguous();
         Some((self.remove_value(i, shift, limits)?, shift))

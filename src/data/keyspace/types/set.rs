@@ -125,7 +125,7 @@ impl Set {
     }
 
     /// Removes a member. Returns whether it was present.
-    pub fn remove(&mut self, member: &[u8]) -> bool {
+    pub(crate) fn remove(&mut self, member: &[u8]) -> bool {
         match &mut self.0 {
             Repr::Ints(ints) => parse_int(member).is_some_and(|int| ints.remove(int)),
             Repr::Pack { buf, len } => {
@@ -189,7 +189,7 @@ impl Set {
     }
 
     /// Returns the name that OBJECT ENCODING reports: "intset", "listpack" or "hashtable".
-    pub fn encoding(&self) -> &'static str {
+    pub(crate) fn encoding(&self) -> &'static str {
         match &self.0 {
             Repr::Ints(_) => "intset",
             Repr::Pack { .. } => "listpack",

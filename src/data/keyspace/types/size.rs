@@ -21,13 +21,13 @@ pub const fn alloc_size(n: usize) -> usize {
 }
 
 /// Heap bytes of a vector's buffer.
-pub fn vec_bytes<T>(v: &Vec<T>) -> usize {
+pub(crate) fn vec_bytes<T>(v: &Vec<T>) -> usize {
     alloc_size(v.capacity() * size_of::<T>())
 }
 
 /// Reserves room for `extra` more items, and rounds the capacity up to the allocator's size class.
 /// Classes are up to 25% apart, so pushing stays amortized O(1) while little is wasted.
-pub fn reserve_class<T>(v: &mut Vec<T>, extra: usize) {
+pub(crate) fn reserve_class<T>(v: &mut Vec<T>, extra: usize) {
     let need = v.len() + extra;
     if need > v.capacity() {
         let capacity = alloc_size(need * size_of::<T>()) / size_of::<T>();
@@ -36,7 +36,7 @@ pub fn reserve_class<T>(v: &mut Vec<T>, extra: usize) {
 }
 
 /// Shrinks a vector to its size class once more than half of its capacity is unused.
-pub fn shrink_class<T>(v: &mut Vec<T>) {
+pub(crate) fn shrink_class<T>(v: &mut Vec<T>) {
     if v.capacity() > 16 && v.len() < v.capacity() / 2 {
         v.shrink_to((alloc_size(v.len() * size_of::<T>()) / size_of::<T>()).max(4));
     }

@@ -190,7 +190,7 @@ impl Stream {
         self.heap
     }
 
-    pub fn encoding(&self) -> &'static str {
+    pub(crate) fn encoding(&self) -> &'static str {
         "stream"
     }
 
@@ -213,7 +213,7 @@ impl Stream {
 
     /// Reinserts a removed entry, to undo its removal. Unlike [`Stream::insert`], it does not count
     /// the entry toward the chunk's maximum number of entries a second time.
-    pub fn put_back(&mut self, id: Id, fields: &[u8], limits: &Limits) {
+    pub(crate) fn put_back(&mut self, id: Id, fields: &[u8], limits: &Limits) {
         self.insert_with(id, fields, |chunk| {
             let was_counted = chunk.ids.len() < chunk.added_count;
             chunk.added_count -= usize::from(was_counted);
@@ -244,7 +244,7 @@ impl Stream {
 
     /// Removes the most recently added entry, to undo its insertion. Unlike [`Stream::remove`], it
     /// also stops counting the entry toward the chunk's maximum number of entries.
-    pub fn take_back(&mut self, id: Id) -> Option<Box<[u8]>> {
+    pub(crate) fn take_back(&mut self, id: Id) -> Option<Box<[u8]>> {
         let chunks = self.chunks.len();
         let fields = self.remove(id)?;
         if self.chunks.len() == chunks
@@ -446,7 +446,7 @@ impl Stream {
     }
 
     /// Removes a consumer and its pending entries.
-    pub fn remove_consumer(
+    pub(crate) fn remove_consumer(
         &mut self,
         group: &[u8],
         name: &[u8],

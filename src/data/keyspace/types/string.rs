@@ -59,7 +59,7 @@ impl Str {
     }
 
     /// Creates a value without using the integer encoding, as INCRBYFLOAT does.
-    pub fn plain(bytes: &[u8]) -> Self {
+    pub(crate) fn plain(bytes: &[u8]) -> Self {
         Self(if bytes.len() <= INLINE_MAX {
             let mut inline = [0; INLINE_MAX];
             inline[..bytes.len()].copy_from_slice(bytes);
@@ -141,7 +141,7 @@ impl Str {
 
     /// Writes `bytes` at `offset`, padding with zeros if the string is shorter. The caller must
     /// enforce the maximum string length.
-    pub fn set_range(&mut self, offset: usize, bytes: &[u8]) {
+    pub(crate) fn set_range(&mut self, offset: usize, bytes: &[u8]) {
         let end = offset + bytes.len();
         let buffer = self.buffer_mut();
         if end > buffer.capacity() && end > 2 * buffer.len() {
@@ -156,7 +156,7 @@ impl Str {
 
     /// Replaces the value without allocating, if it has an unshared, fixed-size allocation of the
     /// same length as `bytes`. Returns whether it did.
-    pub fn overwrite(&mut self, bytes: &[u8]) -> bool {
+    pub(crate) fn overwrite(&mut self, bytes: &[u8]) -> bool {
         match &mut self.0 {
             Repr::Boxed(stored, _) if stored.len() == bytes.len() => {
                 stored.copy_from_slice(bytes);
@@ -172,7 +172,7 @@ impl Str {
     }
 
     /// Shortens the value to at most `len` bytes.
-    pub fn truncate(&mut self, len: usize) {
+    pub(crate) fn truncate(&mut self, len: usize) {
         if len >= self.len() {
             return;
         }
@@ -185,7 +185,7 @@ impl Str {
     }
 
     /// Converts the value into owned bytes, reusing its allocation if possible.
-    pub fn into_boxed(self) -> Box<[u8]> {
+    fn into_boxed(self) -> Box<[u8]> {
         match self.0 {
             Repr::Boxed(bytes, _) => bytes,
             Repr::Shared(bytes, _) => Arc::unwrap_or_clone(bytes).into_boxed_slice(),
@@ -195,7 +195,7 @@ impl Str {
     }
 
     /// The bytes allocated on the heap, excluding the 24 bytes of the value itself.
-    pub fn heap_bytes(&self) -> usize {
+    pub(crate) fn heap_bytes(&self) -> usize {
         match &self.0 {
             Repr::Int(_) | Repr::Inline { .. } => 0,
             Repr::Boxed(bytes, _) => alloc_size(bytes.len()),

@@ -29,7 +29,7 @@ pub struct IntText {
 
 impl IntText {
     /// Formats `value` in decimal.
-    pub fn new(value: i64) -> Self {
+    fn new(value: i64) -> Self {
         let mut buffer = itoa::Buffer::new();
         let digits = buffer.format(value).as_bytes();
         let mut text = [0; INT_LEN_MAX];
@@ -47,7 +47,7 @@ impl IntText {
 
 impl View<'_> {
     /// Returns a view of `value` formatted in decimal.
-    pub fn int(value: i64) -> Self {
+    pub(crate) fn int(value: i64) -> Self {
         View::Int(IntText::new(value))
     }
 
@@ -108,7 +108,7 @@ impl fmt::Debug for View<'_> {
 
 /// Parses canonical decimal text, which has no plus sign, leading zero or spaces, and is not "-0".
 #[inline]
-pub fn parse_int(text: &[u8]) -> Option<i64> {
+pub(crate) fn parse_int(text: &[u8]) -> Option<i64> {
     pontoon_resp::number::parse_i64(text)
 }
 

@@ -112,7 +112,7 @@ impl ZSet {
     }
 
     /// Removes a member and returns its score.
-    pub fn remove(&mut self, member: &[u8]) -> Option<f64> {
+    pub(crate) fn remove(&mut self, member: &[u8]) -> Option<f64> {
         match &mut self.0 {
             Repr::Pack { buf, len } => {
                 let (start, end, score) = find(buf, member)?;
@@ -138,7 +138,7 @@ impl ZSet {
     }
 
     /// Member and score at `rank`.
-    pub fn get_by_rank(&self, rank: usize) -> Option<(&[u8], f64)> {
+    fn get_by_rank(&self, rank: usize) -> Option<(&[u8], f64)> {
         self.range_by_rank(rank, 1, false).next()
     }
 

@@ -24,7 +24,7 @@ fn holds_back_scan(entry: &Entry) -> bool {
 
 impl Catalog {
     /// Updates the indexes after a key was written or deleted, or its expiry time changed.
-    pub fn refresh(&mut self, key: &[u8], source: &dyn Source) {
+    pub(crate) fn refresh(&mut self, key: &[u8], source: &dyn Source) {
         self.refresh_while(key, source, &mut |_| true);
     }
 

@@ -117,7 +117,7 @@ impl Selector {
 
     /// Whether the channel matches an allowed pattern. If `name` is itself a pattern (PSUBSCRIBE),
     /// it must equal an allowed pattern exactly.
-    pub fn allows_channel(&self, name: &[u8], is_pattern: bool) -> bool {
+    fn allows_channel(&self, name: &[u8], is_pattern: bool) -> bool {
         self.all_channels
             || self.channels.iter().any(|c| {
                 if is_pattern {

@@ -47,7 +47,7 @@ pub struct Selector {
 
 impl Selector {
     /// Creates a selector that allows no commands or keys, and either all channels or none.
-    pub fn new(all_channels: bool) -> Selector {
+    pub(crate) fn new(all_channels: bool) -> Selector {
         Selector {
             all_channels,
             ..Selector::default()
@@ -60,7 +60,7 @@ impl Selector {
     }
 
     /// Like [`Selector::parse`], for rules in another dialect.
-    pub fn parse_in(
+    pub(crate) fn parse_in(
         dialect: Dialect,
         text: &[u8],
         all_channels: bool,
@@ -74,7 +74,7 @@ impl Selector {
     }
 
     /// Whether the selector allows every command, key, channel and database.
-    pub fn allows_all(&self) -> bool {
+    pub(crate) fn allows_all(&self) -> bool {
         self.all_commands && self.all_keys && self.all_channels && self.databases == Databases::All
     }
 

@@ -15,7 +15,7 @@ pub struct Operator(Option<String>);
 
 impl Operator {
     /// Hashes the configured password. An empty password means that no password is required.
-    pub fn new(password: &[u8]) -> Operator {
+    pub(crate) fn new(password: &[u8]) -> Operator {
         Operator((!password.is_empty()).then(|| hash(password)))
     }
 }
@@ -72,7 +72,7 @@ impl User {
     }
 
     /// The initial `default` user, which has all permissions.
-    pub fn default_user(operator: &Operator) -> User {
+    pub(crate) fn default_user(operator: &Operator) -> User {
         let mut user = User::new(b"default", true);
         user.enabled = true;
         user.use_configured_password(operator);

@@ -34,7 +34,7 @@ impl Default for Users {
 impl Users {
     /// Creates a user list that contains only the `default` user, with the password from the node's
     /// configuration.
-    pub fn new(operator: Operator) -> Users {
+    pub(crate) fn new(operator: Operator) -> Users {
         let mut users = Users {
             version: 0,
             operator,

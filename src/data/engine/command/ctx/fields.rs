@@ -25,7 +25,7 @@ impl Ctx<'_> {
     }
 
     /// Looks up a hash for reading, and returns a view that hides its expired fields.
-    pub fn live_hash(&mut self, key: &[u8]) -> Result<Option<LiveHash<'_>>, CommandError> {
+    pub(crate) fn live_hash(&mut self, key: &[u8]) -> Result<Option<LiveHash<'_>>, CommandError> {
         let Some(position) = self.locate_for_read(key) else {
             return Ok(None);
         };

@@ -27,7 +27,7 @@ impl<'a> LiveHash<'a> {
     }
 
     /// Whether any field is hidden.
-    pub fn has_expired(self) -> bool {
+    pub(crate) fn has_expired(self) -> bool {
         self.until != 0
     }
 
@@ -47,7 +47,7 @@ impl<'a> LiveHash<'a> {
     /// Like [`LiveHash::len`], but runs in bounded time. The result can be too high for a very
     /// large hash that mixes many expired fields with fields that expire later; see
     /// [`Hash::count_due_bounded`].
-    pub fn len_bounded(self) -> usize {
+    pub(crate) fn len_bounded(self) -> usize {
         if self.has_expired() {
             self.hash.len() - self.hash.count_due_bounded(self.until)
         } else {
@@ -71,7 +71,7 @@ impl<'a> LiveHash<'a> {
     }
 
     /// The expiry time of a field: 0 if it has none, `None` if the field is missing.
-    pub fn expiry(self, field: &[u8]) -> Option<u64> {
+    pub(crate) fn expiry(self, field: &[u8]) -> Option<u64> {
         self.hash.expiry(field).filter(|at| self.is_live(*at))
     }
 
@@ -88,7 +88,12 @@ impl<'a> LiveHash<'a> {
 
     /// Runs one step of HSCAN; see [`Hash::scan_with_expiry`]. Expired fields are skipped, but count
     /// towards `count`.
-    pub fn scan(self, cursor: u64, count: usize, mut visit: impl FnMut(&[u8], &[u8])) -> u64 {
+    pub(crate) fn scan(
+        self,
+        cursor: u64,
+        count: usize,
+        mut visit: impl FnMut(&[u8], &[u8]),
+    ) -> u64 {
         self.hash
             .scan_with_expiry(cursor, count, |field, value, at| {
                 if self.is_live(at) {
@@ -98,7 +103,7 @@ impl<'a> LiveHash<'a> {
     }
 
     /// Returns a uniformly random unexpired field and its value.
-    pub fn random(self, rng: &mut impl RngCore) -> Option<(&'a [u8], &'a [u8])> {
+    pub(crate) fn random(self, rng: &mut impl RngCore) -> Option<(&'a [u8], &'a [u8])> {
         // Draw random fields until one is unexpired. A draw costs as much as iterating over several
         // fields, so limit the attempts and then fall back to iterating.
         for _ in 0..=self.hash.len() / 8 {

@@ -24,7 +24,7 @@ const DENSE_LEN: usize = HEADER_LEN + REGISTERS * 6 / 8;
 
 /// The sparse registers are malformed.
 #[derive(Debug, PartialEq, Eq)]
-pub struct Corrupt;
+pub(crate) struct Corrupt;
 
 impl From<Corrupt> for CommandError {
     fn from(_: Corrupt) -> CommandError {

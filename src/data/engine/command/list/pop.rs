@@ -10,7 +10,12 @@ use crate::command::table::{Command, command};
 use crate::command::{Args, CommandError, Ctx, Cursor, args};
 
 /// Pops `count` elements and raises the notifications. The list must have at least that many.
-pub fn take(ctx: &mut Ctx<'_>, key: &[u8], end: End, count: usize) -> Result<(), CommandError> {
+pub(crate) fn take(
+    ctx: &mut Ctx<'_>,
+    key: &[u8],
+    end: End,
+    count: usize,
+) -> Result<(), CommandError> {
     drop_elements(ctx, key, end, count)?;
     notify_removed(ctx, end.pop_event(), key);
     Ok(())
@@ -55,7 +60,7 @@ pub(super) const RPOP: Command = command! {
 };
 
 /// LPOP and RPOP.
-pub fn pop(
+fn pop(
     ctx: &mut Ctx<'_>,
     args: Args<'_>,
     end: End,
@@ -107,7 +112,7 @@ fn at_end(list: &List, end: End) -> Option<&[u8]> {
 }
 
 /// The arguments of LMPOP and BLMPOP.
-pub struct Multi<'a> {
+pub(crate) struct Multi<'a> {
     pub keys: Args<'a>,
     pub end: End,
     /// The maximum number of elements to pop, at least 1.
@@ -116,7 +121,7 @@ pub struct Multi<'a> {
 
 impl<'a> Multi<'a> {
     /// Reads `numkeys key… LEFT|RIGHT [COUNT count]`.
-    pub fn parse(mut args: Cursor<'a>) -> Result<Self, CommandError> {
+    pub(crate) fn parse(mut args: Cursor<'a>) -> Result<Self, CommandError> {
         let no_keys = CommandError::new("ERR numkeys should be greater than 0");
         let numkeys = args::int_from(args.next()?, 1, no_keys)? as usize;
         let rest = args.rest();
@@ -145,7 +150,7 @@ impl<'a> Multi<'a> {
 
 /// Pops from the first list that exists, and replies with its key and the elements. Returns false,
 /// without replying, if none exists.
-pub fn pop_first(
+pub(crate) fn pop_first(
     ctx: &mut Ctx<'_>,
     multi: &Multi<'_>,
     out: &mut ReplyBuffer,
@@ -178,7 +183,7 @@ pub(super) const LMPOP: Command = command! {
     run: lmpop,
 };
 
-pub fn lmpop(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
+fn lmpop(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
     let multi = Multi::parse(Cursor::new(args))?;
     if !pop_first(ctx, &multi, out)? {
         out.null_array();
@@ -188,7 +193,7 @@ pub fn lmpop(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result
 
 /// Moves an element between the ends of two lists, which may be the same, and returns it. If the
 /// source is missing, returns `None` without looking up the destination.
-pub fn move_one(
+pub(crate) fn move_one(
     ctx: &mut Ctx<'_>,
     (from, from_end): (&[u8], End),
     (to, to_end): (&[u8], End),
@@ -240,7 +245,7 @@ pub(super) const LMOVE: Command = command! {
     run: lmove,
 };
 
-pub fn lmove(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
+fn lmove(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
     let from = End::parse(args[3])?;
     let to = End::parse(args[4])?;
     reply_moved(ctx, (args[1], from), (args[2], to), out)
@@ -259,10 +264,6 @@ pub(super) const RPOPLPUSH: Command = command! {
     run: rpoplpush,
 };
 
-pub fn rpoplpush(
-    ctx: &mut Ctx<'_>,
-    args: Args<'_>,
-    out: &mut ReplyBuffer,
-) -> Result<(), CommandError> {
+fn rpoplpush(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
     reply_moved(ctx, (args[1], End::Right), (args[2], End::Left), out)
 }

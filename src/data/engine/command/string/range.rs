@@ -13,7 +13,7 @@ use crate::command::table::{Command, ReadCommand, command, read};
 
 /// Resolves the inclusive indexes `start` and `end` within `len` bytes or bits. Negative indexes
 /// count from the end. Returns `None` if the range is empty.
-pub fn byte_range(start: i64, end: i64, len: usize) -> Option<Range<usize>> {
+pub(crate) fn byte_range(start: i64, end: i64, len: usize) -> Option<Range<usize>> {
     let from_front = |at: i64| {
         let at = if at < 0 { at + len as i64 } else { at };
         usize::try_from(at).unwrap_or(0)

@@ -12,7 +12,7 @@ use crate::command::{Args, CommandError, Ctx, Cursor};
 
 /// The options of ZADD.
 #[derive(Debug, Clone, Copy, Default)]
-pub struct Options {
+pub(crate) struct Options {
     /// Only add new members.
     pub nx: bool,
     /// Only update existing members.
@@ -40,7 +40,7 @@ pub(super) const ZADD: Command = command! {
     run: zadd,
 };
 
-pub fn zadd(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
+fn zadd(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
     parse_and_add(ctx, args, Options::default(), out)
 }
 
@@ -57,11 +57,7 @@ pub(super) const ZINCRBY: Command = command! {
     run: zincrby,
 };
 
-pub fn zincrby(
-    ctx: &mut Ctx<'_>,
-    args: Args<'_>,
-    out: &mut ReplyBuffer,
-) -> Result<(), CommandError> {
+fn zincrby(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
     // Redis parses ZADD's options here too, so "nx" gives a syntax error rather than a float error.
     let options = Options {
         incr: true,
@@ -107,7 +103,7 @@ fn parse_and_add(
 
 impl Options {
     /// Consumes NX, XX or CH, the options shared with GEOADD. Returns whether one was next.
-    pub fn take(&mut self, cursor: &mut Cursor<'_>) -> bool {
+    pub(crate) fn take(&mut self, cursor: &mut Cursor<'_>) -> bool {
         for (word, option) in [
             ("nx", &mut self.nx),
             ("xx", &mut self.xx),
@@ -161,7 +157,7 @@ impl Options {
 
 /// Adds members, or changes their scores, and replies as ZADD does. If `options.incr` is set,
 /// `pairs` must have exactly one element.
-pub fn add(
+pub(crate) fn add(
     ctx: &mut Ctx<'_>,
     key: &[u8],
     options: Options,

@@ -10,7 +10,7 @@ use crate::command::{Args, CommandError, Ctx, Cursor, Lookups};
 
 /// The kind of a range's bounds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum By {
+pub(crate) enum By {
     Rank,
     Score,
     Lex,
@@ -18,7 +18,7 @@ pub enum By {
 
 impl By {
     /// Parses a lower and an upper bound of this kind.
-    pub fn range<'a>(self, min: &'a [u8], max: &'a [u8]) -> Result<Range<'a>, CommandError> {
+    pub(crate) fn range<'a>(self, min: &'a [u8], max: &'a [u8]) -> Result<Range<'a>, CommandError> {
         match self {
             By::Rank => Range::rank(min, max),
             By::Score => Range::score(min, max),

@@ -49,11 +49,11 @@ pub enum LexBound<'a> {
 }
 
 /// A range of ranks, counted from the lowest member.
-pub type Span = ops::Range<usize>;
+pub(crate) type Span = ops::Range<usize>;
 
 impl<'a> Range<'a> {
     /// Parses two ranks, as for ZRANGE.
-    pub fn rank(start: &[u8], stop: &[u8]) -> Result<Self, CommandError> {
+    pub(crate) fn rank(start: &[u8], stop: &[u8]) -> Result<Self, CommandError> {
         Ok(Range::Rank {
             start: int(start)?,
             stop: int(stop)?,
@@ -61,7 +61,7 @@ impl<'a> Range<'a> {
     }
 
     /// Parses two scores. A leading `(` makes a bound exclusive.
-    pub fn score(min: &[u8], max: &[u8]) -> Result<Self, CommandError> {
+    pub(crate) fn score(min: &[u8], max: &[u8]) -> Result<Self, CommandError> {
         let bound = |text: &[u8]| {
             let (open, text) = match text {
                 [b'(', text @ ..] => (true, text),
@@ -76,7 +76,7 @@ impl<'a> Range<'a> {
     }
 
     /// Parses two lexicographic bounds: `[member`, `(member`, `-` or `+`.
-    pub fn lex(min: &'a [u8], max: &'a [u8]) -> Result<Self, CommandError> {
+    pub(crate) fn lex(min: &'a [u8], max: &'a [u8]) -> Result<Self, CommandError> {
         let bound = |text: &'a [u8]| match *text {
             // Redis compares these as C strings, which end at a NUL.
             [b'-'] | [b'-', 0, ..] => Some(LexBound::Lowest),
@@ -92,7 +92,7 @@ impl<'a> Range<'a> {
 
     /// Returns the ranks of the members of `zset` that lie in this range, counted from the lowest
     /// member. If `rev` is set, the bounds of a `Range::Rank` count from the highest member.
-    pub fn span(&self, zset: &ZSet, rev: bool) -> Span {
+    pub(crate) fn span(&self, zset: &ZSet, rev: bool) -> Span {
         let len = zset.len();
         match *self {
             Range::Rank { start, stop } => {
@@ -135,7 +135,7 @@ impl<'a> Range<'a> {
 
 /// Applies `LIMIT offset count` to a range of ranks, starting from its high end if `rev` is set. A
 /// negative offset selects nothing, and a negative count selects all remaining members.
-pub fn limit(span: Span, rev: bool, offset: i64, count: i64) -> Span {
+pub(crate) fn limit(span: Span, rev: bool, offset: i64, count: i64) -> Span {
     let Ok(skip) = usize::try_from(offset) else {
         return 0..0;
     };
@@ -153,7 +153,7 @@ pub fn limit(span: Span, rev: bool, offset: i64, count: i64) -> Span {
 
 /// Iterates over the members and scores at the ranks in `span`, in descending order if `rev` is
 /// set.
-pub fn members(zset: &ZSet, span: Span, rev: bool) -> zset::Range<'_> {
+pub(crate) fn members(zset: &ZSet, span: Span, rev: bool) -> zset::Range<'_> {
     let first = if rev {
         span.end.saturating_sub(1)
     } else {

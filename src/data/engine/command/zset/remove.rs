@@ -23,7 +23,7 @@ const REMOVED_PER_KEPT_MIN: usize = 3;
 
 /// An end of a sorted set, from which members are popped.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum End {
+pub(crate) enum End {
     Min,
     Max,
 }
@@ -50,7 +50,7 @@ pub(super) const ZREM: Command = command! {
     run: zrem,
 };
 
-pub fn zrem(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
+fn zrem(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
     let key = args[1];
     ctx.zset_write(key)?;
     let mut removed = 0;
@@ -108,7 +108,7 @@ pub(super) const ZREMRANGEBYSCORE: Command = command! {
     run: |ctx, args, out| range(ctx, args, out, By::Score, "zremrangebyscore"),
 };
 
-pub fn range(
+fn range(
     ctx: &mut Ctx<'_>,
     args: Args<'_>,
     out: &mut ReplyBuffer,
@@ -151,7 +151,7 @@ pub(super) const ZPOPMIN: Command = command! {
     run: |ctx, args, out| zpop(ctx, args, out, End::Min),
 };
 
-pub fn zpop(
+fn zpop(
     ctx: &mut Ctx<'_>,
     args: Args<'_>,
     out: &mut ReplyBuffer,
@@ -195,7 +195,7 @@ pub(super) const ZMPOP: Command = command! {
     run: zmpop,
 };
 
-pub fn zmpop(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
+fn zmpop(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
     let (keys, end, count) = mpop_arguments(args, 1)?;
     if !pop_first(ctx, keys, end, count, out)? {
         out.null_array();
@@ -205,7 +205,7 @@ pub fn zmpop(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result
 
 /// Pops from the first sorted set that exists, and replies with its key and the members. Returns
 /// false, without replying, if none exists.
-pub fn pop_first(
+pub(crate) fn pop_first(
     ctx: &mut Ctx<'_>,
     keys: Args<'_>,
     end: End,
@@ -229,7 +229,10 @@ pub fn pop_first(
 
 /// Parses the arguments of ZMPOP or BZMPOP, starting at index `at`:
 /// `numkeys key [key ...] MIN|MAX [COUNT count]`.
-pub fn mpop_arguments(args: Args<'_>, at: usize) -> Result<(Args<'_>, End, u64), CommandError> {
+pub(crate) fn mpop_arguments(
+    args: Args<'_>,
+    at: usize,
+) -> Result<(Args<'_>, End, u64), CommandError> {
     let at_least_one = |arg: &[u8], message| {
         let number = int(arg).ok().filter(|number| *number > 0);
         number
@@ -270,7 +273,7 @@ pub fn mpop_arguments(args: Args<'_>, at: usize) -> Result<(Args<'_>, End, u64),
 
 /// Pops up to `count` members, starting with the lowest or highest score as `end` selects. Returns
 /// no members if the key is missing.
-pub fn pop(
+pub(crate) fn pop(
     ctx: &mut Ctx<'_>,
     key: &[u8],
     end: End,

@@ -23,7 +23,7 @@ use crate::limits::EFFECTS_LEN_MAX;
 use crate::transactions::SKEW_MAX_MS;
 use crate::transactions::tentative::{self, Changes};
 
-pub const TOO_LARGE: CommandError = CommandError::new(
+pub(crate) const TOO_LARGE: CommandError = CommandError::new(
     "ERR a transaction across shards can have at most 64 MiB of keys and changes on each shard; \
      nothing was changed: split it, or give its keys one hash tag",
 );

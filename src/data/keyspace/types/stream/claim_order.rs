@@ -14,14 +14,14 @@ use super::{Group, Id};
 
 /// A consumer group, and the order in which XREADGROUP CLAIM takes its pending entries.
 #[derive(Debug, Clone)]
-pub struct OrderedGroup {
+pub(crate) struct OrderedGroup {
     pub group: Group,
     pub order: ClaimOrder,
 }
 
 /// A pending entry's position in the order in which XREADGROUP CLAIM takes entries.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Place {
+pub(crate) struct Place {
     /// The primary sort key: 0 for an entry that XNACK released, and otherwise the delivery time
     /// plus one.
     slot: u64,
@@ -31,7 +31,7 @@ pub struct Place {
 impl Place {
     /// Returns the position of an entry that XNACK released. `rank` orders it among the released
     /// entries.
-    pub fn released(rank: u64) -> Place {
+    pub(crate) fn released(rank: u64) -> Place {
         Place { slot: 0, rank }
     }
 
@@ -43,7 +43,7 @@ impl Place {
 }
 
 #[derive(Debug, Clone, Default)]
-pub struct ClaimOrder {
+pub(crate) struct ClaimOrder {
     places: BTreeMap<Id, Place>,
     queue: BTreeMap<Place, Id>,
     /// The entries that XNACK released, in the order of their release. Unlike `queue`, it includes
@@ -53,12 +53,12 @@ pub struct ClaimOrder {
 }
 
 impl ClaimOrder {
-    pub fn place(&self, id: Id) -> Option<Place> {
+    pub(crate) fn place(&self, id: Id) -> Option<Place> {
         self.places.get(&id).copied()
     }
 
     /// Returns the place for a newly released entry, after all other released entries.
-    pub fn next_release(&self) -> Place {
+    pub(crate) fn next_release(&self) -> Place {
         let last = self.released.last_key_value();
         Place::released(last.map_or(0, |(rank, _)| rank + 1))
     }
@@ -75,7 +75,7 @@ impl ClaimOrder {
 
     /// Adds a pending entry that is not in the order yet. It can be claimed only if `in_stream` is
     /// set, which means that it has not been deleted from the stream.
-    pub fn insert(&mut self, id: Id, place: Place, in_stream: bool) {
+    pub(crate) fn insert(&mut self, id: Id, place: Place, in_stream: bool) {
         self.places.insert(id, place);
         if in_stream {
             self.queue.insert(place, id);
@@ -85,7 +85,7 @@ impl ClaimOrder {
         }
     }
 
-    pub fn remove(&mut self, id: Id) -> Option<Place> {
+    pub(crate) fn remove(&mut self, id: Id) -> Option<Place> {
         let place = self.places.remove(&id)?;
         self.queue.remove(&place);
         if let Some(rank) = place.release_rank() {
@@ -106,13 +106,13 @@ impl ClaimOrder {
         }
     }
 
-    pub fn released(&self) -> impl Iterator<Item = Id> {
+    pub(crate) fn released(&self) -> impl Iterator<Item = Id> {
         self.released.values().copied()
     }
 
     /// The entries delivered at least `min_idle` milliseconds before `now`. Released entries count
     /// as delivered at time 0.
-    pub fn claimable(&self, now: u64, min_idle: u64) -> impl Iterator<Item = Id> {
+    pub(crate) fn claimable(&self, now: u64, min_idle: u64) -> impl Iterator<Item = Id> {
         let last = now.checked_sub(min_idle).map(|time| Place {
             slot: time.saturating_add(1),
             rank: u64::MAX,
