@@ -18,7 +18,7 @@
 
 mod guests;
 mod handoff;
-pub mod limits;
+mod limits;
 pub mod listen;
 pub mod loading_responder;
 mod proxy;

@@ -40,7 +40,7 @@ pub fn damage_in(error: &anyhow::Error) -> Option<String> {
 }
 
 /// Marks a data directory as corrupt, if `error` reports corruption. An existing marker is kept.
-pub fn note(data_dir: &Path, error: &anyhow::Error) {
+pub(crate) fn note(data_dir: &Path, error: &anyhow::Error) {
     if let Some(what) = damage_in(error) {
         mark_corrupt(data_dir, &what);
     }
@@ -51,7 +51,7 @@ pub fn note(data_dir: &Path, error: &anyhow::Error) {
 /// # Errors
 /// Fails if the corruption marker file exists. The message includes the corruption that the marker
 /// records.
-pub fn refuse(data_dir: &Path) -> anyhow::Result<()> {
+pub(crate) fn refuse(data_dir: &Path) -> anyhow::Result<()> {
     let path = data_dir.join(CORRUPT_MARKER);
     let what = match std::fs::read_to_string(&path) {
         Err(e) if e.kind() == ErrorKind::NotFound => return Ok(()),
@@ -79,7 +79,7 @@ pub(crate) async fn scrub_if_enabled(config: &config::Node, group: &Group) -> an
 }
 
 /// Verifies the log and the store periodically. Returns only when it finds corruption.
-pub async fn scrub(
+async fn scrub(
     log: Log,
     store: Arc<Store>,
     data_dir: PathBuf,

@@ -12,7 +12,7 @@ mod engine;
 pub mod env;
 mod issuer_keys;
 mod lifecycle;
-pub mod limits;
+mod limits;
 pub mod preflight;
 pub mod process;
 mod region;

@@ -2,4 +2,4 @@
 
 /// The maximum number of forwarded sessions that wait for a client thread. Further sessions are
 /// refused, and the forwarding node waits.
-pub const RELAYS_QUEUED_MAX: usize = 256;
+pub(crate) const RELAYS_QUEUED_MAX: usize = 256;

@@ -16,7 +16,7 @@ pub struct Checkpoint {
 
 impl Checkpoint {
     /// Reads what [`Checkpoint::text`] or [`ReplOffset::text`] wrote.
-    pub fn parse(text: &[u8]) -> Option<Checkpoint> {
+    fn parse(text: &[u8]) -> Option<Checkpoint> {
         let text = std::str::from_utf8(text).ok()?;
         let (place, unapplied) = text.rsplit_once('/').unwrap_or((text, "0"));
         Some(Checkpoint {
@@ -25,7 +25,7 @@ impl Checkpoint {
         })
     }
 
-    pub fn text(&self) -> String {
+    fn text(&self) -> String {
         format!("{}/{}", self.place.text(), self.unapplied)
     }
 }

@@ -53,7 +53,7 @@ impl Conn {
     ///
     /// # Errors
     /// Fails if connecting or authenticating fails.
-    pub fn open_until(
+    fn open_until(
         uri: &Uri,
         ca: Option<&Path>,
         tick: Duration,
@@ -174,7 +174,7 @@ impl Conn {
     ///
     /// # Errors
     /// Fails if the connection is lost.
-    pub fn send_bytes(&mut self, bytes: &[u8]) -> anyhow::Result<()> {
+    pub(crate) fn send_bytes(&mut self, bytes: &[u8]) -> anyhow::Result<()> {
         if let Some(renewal) = &self.renewal {
             renewal.pause();
         }

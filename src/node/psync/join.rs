@@ -65,7 +65,7 @@ impl Functions {
     }
 
     /// Encodes the libraries as a file holds them.
-    pub fn encode(&self) -> Vec<u8> {
+    fn encode(&self) -> Vec<u8> {
         let mut bytes = Vec::new();
         for code in self.0.values() {
             bytes.push(kind::FUNCTION);

@@ -14,7 +14,7 @@ use pontoon_common::background;
 const READERS_MAX: usize = 4;
 
 /// The runtime for bulk transfers. Dropping it cancels its tasks.
-pub struct BackgroundRuntime {
+pub(crate) struct BackgroundRuntime {
     /// `None` in the simulation, which runs everything on the caller's runtime.
     runtime: Option<Runtime>,
     handle: Handle,
@@ -25,7 +25,7 @@ impl BackgroundRuntime {
     ///
     /// # Errors
     /// Fails if a thread cannot be started.
-    pub fn start() -> io::Result<BackgroundRuntime> {
+    pub(crate) fn start() -> io::Result<BackgroundRuntime> {
         if background::one_thread() {
             return Ok(BackgroundRuntime {
                 runtime: None,
@@ -47,7 +47,7 @@ impl BackgroundRuntime {
     }
 
     /// A handle for spawning tasks on the runtime.
-    pub fn handle(&self) -> &Handle {
+    pub(crate) fn handle(&self) -> &Handle {
         &self.handle
     }
 }

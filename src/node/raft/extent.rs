@@ -44,7 +44,7 @@ pub(super) async fn request_extent(
 impl Group {
     /// Builds the reply to an `Extent` request from node `caller`: this node's log position, role
     /// and supported cluster version.
-    pub fn extent(&self, caller: NodeId) -> ExtentReply {
+    pub(crate) fn extent(&self, caller: NodeId) -> ExtentReply {
         let metrics = self.raft.metrics();
         let m = metrics.borrow_watched().clone();
         let matched = m

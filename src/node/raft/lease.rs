@@ -91,11 +91,11 @@ struct State {
 }
 
 /// Keeps the lease invalid until it is dropped.
-pub struct Suspension<'a>(&'a Lease);
+pub(crate) struct Suspension<'a>(&'a Lease);
 
 impl Lease {
     /// Creates a lease that is invalid until [`Lease::begin`]. The timeouts must match openraft's.
-    pub fn new(
+    pub(crate) fn new(
         node_id: NodeId,
         election_timeout_min: Duration,
         election_timeout_max: Duration,
@@ -115,18 +115,18 @@ impl Lease {
 
     /// The maximum length of the lease in milliseconds. It is shortened if a voter reports a
     /// shorter election timeout.
-    pub fn length_ms(&self) -> u64 {
+    pub(crate) fn length_ms(&self) -> u64 {
         self.length_ms
     }
 
     /// How long this node refuses to vote after a message from its leader, in milliseconds.
-    pub fn promise_ms(&self) -> u64 {
+    pub(crate) fn promise_ms(&self) -> u64 {
         self.promise_ms
     }
 
     /// Records that this node leads in `term` with `membership`. Repeating the call within a term
     /// only updates the membership; it does not undo a revocation.
-    pub fn begin(&self, term: u64, membership: &StoredMembership) {
+    pub(crate) fn begin(&self, term: u64, membership: &StoredMembership) {
         let mut state = self.state.lock();
         if term > state.term {
             state.term = term;
@@ -150,7 +150,7 @@ impl Lease {
     }
 
     /// Records that the leader of `term` is about to send the membership entry `id` to a follower.
-    pub fn note_membership(&self, term: u64, id: LogId, membership: &Membership) {
+    pub(crate) fn note_membership(&self, term: u64, id: LogId, membership: &Membership) {
         let mut state = self.state.lock();
         let newer = match &state.sent_membership {
             Some((sent_term, sent_id, _)) => (term, id.index) > (*sent_term, sent_id.index),
@@ -169,7 +169,7 @@ impl Lease {
     }
 
     /// Whether `target` is a voter in the newest membership under which this node was the leader.
-    pub fn has_voter(&self, target: NodeId) -> bool {
+    pub(crate) fn has_voter(&self, target: NodeId) -> bool {
         let state = self.state.lock();
         state.configs.iter().any(|voters| voters.contains(&target))
     }
@@ -182,7 +182,7 @@ impl Lease {
 
     /// Records that `target` accepted a message of `term` that was stamped `sent_ms`, and promised
     /// not to vote for another node for `promise_ms`.
-    pub fn acknowledged(&self, target: NodeId, term: u64, sent_ms: u64, promise_ms: u64) {
+    pub(crate) fn acknowledged(&self, target: NodeId, term: u64, sent_ms: u64, promise_ms: u64) {
         let mut state = self.state.lock();
         let ack = state.acks.entry(target).or_default();
         // Replies on different connections may arrive out of order.
@@ -194,7 +194,7 @@ impl Lease {
 
     /// Invalidates the lease for the rest of the term. Called before a leadership transfer, when
     /// this node loses leadership, and after it has granted a vote to another node.
-    pub fn revoke(&self) {
+    pub(crate) fn revoke(&self) {
         let mut state = self.state.lock();
         state.held = false;
         self.refresh(&state);
@@ -213,7 +213,7 @@ impl Lease {
     }
 
     /// Records a message from the leader of `term`, which revokes a lease of any earlier term.
-    pub fn observe_term(&self, term: u64) {
+    pub(crate) fn observe_term(&self, term: u64) {
         let now_ms = self.clock.boottime_ms().max(1);
         self.heard_at_ms.store(now_ms, Ordering::Relaxed);
 
@@ -246,7 +246,7 @@ impl Lease {
 
     /// Invalidates the lease until the returned guard is dropped. Hold it during a vote request: no
     /// read may be served between Raft granting the vote and the caller revoking the lease.
-    pub fn suspend(&self) -> Suspension<'_> {
+    pub(crate) fn suspend(&self) -> Suspension<'_> {
         let mut state = self.state.lock();
         state.suspended += 1;
         self.refresh(&state);
@@ -255,7 +255,7 @@ impl Lease {
 
     /// Whether no other node can have become leader by now. A linearizable read must call this
     /// after reading the data.
-    pub fn valid(&self) -> bool {
+    pub(crate) fn valid(&self) -> bool {
         if never_expires() {
             return true;
         }

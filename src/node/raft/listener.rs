@@ -76,7 +76,7 @@ pub struct Caller {
 
 impl Caller {
     /// The caller of a request. Fails if the request did not come through the peer port.
-    pub fn of<T>(request: &tonic::Request<T>) -> Result<Self, Status> {
+    pub(crate) fn of<T>(request: &tonic::Request<T>) -> Result<Self, Status> {
         let caller = request.extensions().get::<Self>();
         caller
             .copied()

@@ -42,7 +42,7 @@ pub struct Archive {
 
 /// The log indexes and sizes that decide how far a log may be purged.
 #[derive(Debug, Clone, Copy)]
-pub struct RetentionBounds {
+pub(crate) struct RetentionBounds {
     /// The last index that is durable in this node's store.
     pub durable: u64,
     /// The highest index that is replicated to all members for which the log is retained.
@@ -63,7 +63,7 @@ pub struct RetentionBounds {
 
 /// The consumer of the log that loses entries which it still needs, when a purge is forced.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum ReleasedHold {
+pub(crate) enum ReleasedHold {
     Archive,
     Voter,
 }
@@ -71,7 +71,7 @@ pub enum ReleasedHold {
 impl RetentionBounds {
     /// Returns the last index that may be purged, and the consumer that would lose entries which it
     /// still needs, if any.
-    pub fn purge_upto(&self) -> (u64, Option<ReleasedHold>) {
+    fn purge_upto(&self) -> (u64, Option<ReleasedHold>) {
         let voters = self.durable.min(self.matched);
         let at_cap = self.bytes > self.cap;
         // Low disk space blocks writes, which matter more than point-in-time restore. Purging a
@@ -88,7 +88,7 @@ impl RetentionBounds {
 
     /// Whether a snapshot newer than index `snapshot` would free space. A snapshot costs several
     /// syncs, which are wasted if the log is retained for a member or the archive anyway.
-    pub fn wants_snapshot(&self, snapshot: u64) -> bool {
+    pub(crate) fn wants_snapshot(&self, snapshot: u64) -> bool {
         self.durable > snapshot && (self.purge_upto().0 > snapshot || self.is_disk_low)
     }
 
@@ -102,7 +102,7 @@ impl RetentionBounds {
 
 impl Archive {
     /// Loads the archived position from `file`, if that exists.
-    pub fn open(file: PathBuf, clock: Clock) -> Archive {
+    pub(crate) fn open(file: PathBuf, clock: Clock) -> Archive {
         let text = std::fs::read_to_string(&file).unwrap_or_default();
         let numbers: Vec<u64> = text
             .split_whitespace()
@@ -178,7 +178,7 @@ impl Archive {
     }
 
     /// The last index that may be purged. Logs an error if a member or the archive loses entries.
-    pub fn purge_upto(&self, bounds: &RetentionBounds) -> u64 {
+    pub(crate) fn purge_upto(&self, bounds: &RetentionBounds) -> u64 {
         let (upto, released) = bounds.purge_upto();
         match released {
             Some(ReleasedHold::Archive) => tracing::error!(
@@ -201,7 +201,7 @@ impl Archive {
     }
 
     /// Whether the log should be archived now, ahead of the schedule.
-    pub fn is_due(&self) -> bool {
+    pub(crate) fn is_due(&self) -> bool {
         self.due.load(Ordering::Relaxed)
     }
 }

@@ -25,7 +25,7 @@ use crate::limits;
 
 /// A handle to the log, for RaftCore and for each of its readers.
 #[derive(Clone)]
-pub struct LogStorage {
+pub(crate) struct LogStorage {
     log: Log,
     /// Whether the entries to apply are returned as [`placeholders`].
     has_placeholders: bool,
@@ -35,7 +35,7 @@ pub struct LogStorage {
 
 impl LogStorage {
     /// Wraps `log` as openraft's log storage.
-    pub fn new(log: Log) -> LogStorage {
+    pub(crate) fn new(log: Log) -> LogStorage {
         LogStorage {
             log,
             has_placeholders: false,

@@ -85,11 +85,16 @@ struct Shared {
 
 /// Creates the clients for Raft. It is cheap to clone, and clones share their connections.
 #[derive(Clone)]
-pub struct Factory(Arc<Shared>);
+pub(crate) struct Factory(Arc<Shared>);
 
 impl Factory {
     /// Creates the factory of node `node_id`. The followers' acknowledgements renew `lease`.
-    pub fn new(node_id: NodeId, witness: bool, peers: Arc<Peers>, lease: Arc<Lease>) -> Self {
+    pub(crate) fn new(
+        node_id: NodeId,
+        witness: bool,
+        peers: Arc<Peers>,
+        lease: Arc<Lease>,
+    ) -> Self {
         Self(Arc::new(Shared {
             node_id,
             witness,
@@ -129,13 +134,13 @@ impl Factory {
 
     /// Returns the disk-space state that a follower last reported, or `Space::Ok` if it has
     /// reported none.
-    pub fn space_of(&self, follower: NodeId) -> Space {
+    pub(crate) fn space_of(&self, follower: NodeId) -> Space {
         let spaces = self.0.spaces.lock();
         spaces.get(&follower).copied().unwrap_or(Space::Ok)
     }
 
     /// Returns the progress of each snapshot that is being sent, keyed by the receiving node.
-    pub fn snapshots(&self) -> HashMap<NodeId, Arc<Progress>> {
+    pub(crate) fn snapshots(&self) -> HashMap<NodeId, Arc<Progress>> {
         self.0.snapshots.lock().clone()
     }
 
@@ -147,7 +152,7 @@ impl Factory {
 
     /// Asks the leader for a read index. A read on this node is linearizable once that index is
     /// applied here.
-    pub async fn read_index(
+    pub(crate) async fn read_index(
         &self,
         leader: NodeId,
         node: &Member,
@@ -191,7 +196,7 @@ impl RaftNetworkFactory<Config> for Factory {
 }
 
 /// Sends Raft requests to one node, over the connection for one kind of traffic ([`Lane`]).
-pub struct Client {
+pub(crate) struct Client {
     shared: Arc<Shared>,
     target: NodeId,
     addr: String,

@@ -57,13 +57,13 @@ pub use self::vote_gate::VoteGate;
 
 /// The gRPC metadata key under which a heartbeat reply reports the [`Space`] of the follower's
 /// disk, as a number.
-pub const DISK_SPACE_KEY: &str = "pontoon-space";
+pub(crate) const DISK_SPACE_KEY: &str = "pontoon-space";
 /// The gRPC metadata key under which an append reply reports for how many milliseconds the follower
 /// will not vote for another leader.
-pub const VOTE_PROMISE_KEY: &str = "pontoon-promise";
+pub(crate) const VOTE_PROMISE_KEY: &str = "pontoon-promise";
 /// A gRPC metadata key that a heartbeat carries if its receiver is a voter or has acknowledged
 /// entries. A receiver with an empty log then knows that it has lost its log.
-pub const KNOWN_MEMBER_KEY: &str = "pontoon-remembered";
+pub(crate) const KNOWN_MEMBER_KEY: &str = "pontoon-remembered";
 
 type BoxStream<T> = Pin<Box<dyn Stream<Item = T> + Send>>;
 /// Raft's snapshot type.

@@ -31,7 +31,7 @@ const RESOLVE_INTERVAL: Duration = Duration::from_secs(30);
 
 /// The kind of traffic that a connection carries.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub enum Lane {
+pub(crate) enum Lane {
     /// Log entries, votes, leadership transfers and access hints.
     Log,
     /// Heartbeats, read index requests and other small control requests.
@@ -63,18 +63,18 @@ impl Peers {
     }
 
     /// The runtime on which snapshots are read and sent.
-    pub fn bulk(&self) -> &Handle {
+    pub(crate) fn bulk(&self) -> &Handle {
         self.bulk.handle()
     }
 
     /// The replication load, from which bulk transfers derive their rate.
-    pub fn load(&self) -> &Arc<Load> {
+    pub(crate) fn load(&self) -> &Arc<Load> {
         &self.load
     }
 
     /// A client of the `Peer` service of `target` at `addr` (host:port). Does not connect. Must be
     /// called within a Tokio runtime.
-    pub fn client(&self, target: NodeId, addr: &str, lane: Lane) -> PeerClient<Channel> {
+    pub(crate) fn client(&self, target: NodeId, addr: &str, lane: Lane) -> PeerClient<Channel> {
         PeerClient::new(self.channel(target, addr, lane))
             .max_decoding_message_size(limits::PEER_MESSAGE_LEN_MAX)
             .max_encoding_message_size(limits::PEER_MESSAGE_LEN_MAX)
@@ -93,7 +93,7 @@ impl Peers {
     }
 
     /// Drops the connections to a node that is no longer a member.
-    pub fn forget(&self, target: NodeId) {
+    pub(crate) fn forget(&self, target: NodeId) {
         self.channels.lock().retain(|(node, _), _| *node != target);
     }
 

@@ -46,7 +46,7 @@ type Round = Shared<BoxFuture<'static, Result<u64, ReadIndexError>>>;
 
 /// Lets concurrent linearizable reads on this node share one ReadIndex request to the leader.
 #[derive(Default)]
-pub struct Reads {
+pub(crate) struct Reads {
     /// The next read index request to the leader. All readers that arrive before it is sent share
     /// it.
     next: Mutex<Option<Round>>,

@@ -121,7 +121,7 @@ pub struct SnapshotDir {
 
 impl SnapshotDir {
     /// Refers to a directory without taking ownership of it.
-    pub fn at(path: PathBuf) -> Self {
+    pub(crate) fn at(path: PathBuf) -> Self {
         Self {
             path,
             temporary: false,
@@ -131,7 +131,7 @@ impl SnapshotDir {
     }
 
     /// Like [`SnapshotDir::at`], but `check` verifies the directory before it is sent.
-    pub fn checked(
+    pub(crate) fn checked(
         path: PathBuf,
         check: impl Fn(&Path) -> Result<(), String> + Send + Sync + 'static,
     ) -> Self {
@@ -142,7 +142,7 @@ impl SnapshotDir {
 
     /// Attaches `holder`, a guard that keeps the directory from being deleted until this value is
     /// dropped.
-    pub fn held_by(mut self, holder: impl Send + Sync + 'static) -> Self {
+    pub(crate) fn held_by(mut self, holder: impl Send + Sync + 'static) -> Self {
         self._holder = Some(Box::new(holder));
         self
     }
@@ -205,13 +205,13 @@ pub struct Progress {
 
 impl Progress {
     /// The number of bytes sent so far or, on the receiver, written so far.
-    pub fn bytes(&self) -> u64 {
+    pub(crate) fn bytes(&self) -> u64 {
         self.bytes.load(Ordering::Relaxed)
     }
 
     /// The total size in bytes. The sender knows it from the start; the receiver adds to it with
     /// each file.
-    pub fn total(&self) -> u64 {
+    fn total(&self) -> u64 {
         self.total.load(Ordering::Relaxed)
     }
 
@@ -286,7 +286,11 @@ struct OutgoingFile {
 impl Sender {
     /// Prepares to send `header` and then the files of `dir`. If `dir` was created with
     /// [`SnapshotDir::checked`], its files are verified first.
-    pub fn of(dir: SnapshotDir, header: Bytes, progress: Arc<Progress>) -> Result<Self, Error> {
+    pub(crate) fn of(
+        dir: SnapshotDir,
+        header: Bytes,
+        progress: Arc<Progress>,
+    ) -> Result<Self, Error> {
         dir.verify()?;
 
         let files = list(dir.path())?;
@@ -308,7 +312,7 @@ impl Sender {
     }
 
     /// Prepares to send only `header`, which is all that a witness receives of a snapshot.
-    pub fn marker(dir: SnapshotDir, header: Bytes) -> Self {
+    pub(crate) fn marker(dir: SnapshotDir, header: Bytes) -> Self {
         Self {
             dir,
             header: Some(header),
@@ -320,7 +324,7 @@ impl Sender {
     }
 
     /// Reads the next chunk, or returns `None` after the last. Blocks on the disk.
-    pub fn read(&mut self) -> Result<Option<SnapshotChunk>, Error> {
+    fn read(&mut self) -> Result<Option<SnapshotChunk>, Error> {
         let part = match (self.header.take(), &mut self.current) {
             (Some(header), _) => Some(Part::Header(header)),
             (None, Some(file)) if file.left > 0 => Some(Part::Data(file.read(&self.progress)?)),
@@ -374,7 +378,7 @@ impl OutgoingFile {
 /// Opens a snapshot with `open_sender`, and sends its chunks to `out`. `make_throttle` creates the
 /// rate limiter from the snapshot's total size. Dropping the receiver of `out` cancels the transfer
 /// with [`Error::Ended`].
-pub async fn send(
+pub(crate) async fn send(
     open_sender: impl FnOnce() -> Result<Sender, Error> + Send + 'static,
     make_throttle: impl FnOnce(u64) -> Throttle,
     out: mpsc::Sender<SnapshotChunk>,
@@ -592,7 +596,7 @@ pub fn receive(receiver: &mut Receiver, part: Part) -> Result<(), Error> {
 }
 
 /// Creates `dir` if necessary, and deletes any partial snapshots that a crash left in it.
-pub fn clear(dir: &Path) -> Result<(), Error> {
+pub(crate) fn clear(dir: &Path) -> Result<(), Error> {
     std::fs::create_dir_all(dir).map_err(io_error(dir))?;
     for entry in std::fs::read_dir(dir).map_err(io_error(dir))? {
         let path = entry.map_err(io_error(dir))?.path();

@@ -236,7 +236,7 @@ impl Builder {
     }
 
     /// Builds a snapshot, and deletes the older ones.
-    pub async fn build(&mut self) -> io::Result<Snapshot> {
+    pub(crate) async fn build(&mut self) -> io::Result<Snapshot> {
         let Snapshots {
             dir: root,
             store,

@@ -399,7 +399,7 @@ impl RaftStateMachine<Config> for StateMachine {
 }
 
 /// The name of a role in status reports.
-pub fn role_name(role: Role, voter: bool) -> &'static str {
+pub(crate) fn role_name(role: Role, voter: bool) -> &'static str {
     match role {
         Role::Loading => "unknown",
         Role::Leading { .. } | Role::Opening { .. } => "primary",

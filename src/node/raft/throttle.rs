@@ -48,7 +48,7 @@ const LOG_RATE_FACTOR: f64 = 2.0;
 
 /// Tracks whether clients are writing, and how long followers take to acknowledge entries.
 #[derive(Default)]
-pub struct Load(Mutex<LoadStats>);
+pub(crate) struct Load(Mutex<LoadStats>);
 
 #[derive(Default)]
 struct LoadStats {
@@ -97,7 +97,7 @@ impl LoadStats {
 
 impl Load {
     /// Records that a follower replied at `now` to entries that were sent at `sent`.
-    pub fn record_reply(&self, sent: Instant, now: Instant) {
+    pub(crate) fn record_reply(&self, sent: Instant, now: Instant) {
         let took = now.duration_since(sent).as_secs_f64();
         let mut stats = self.0.lock();
         if stats.last_reply_at.replace(now).is_none() {
@@ -121,7 +121,7 @@ impl Load {
     }
 
     /// Samples the last index of this node's log. Call it about ten times per second.
-    pub fn note_log(&self, last_index: u64) {
+    pub(crate) fn note_log(&self, last_index: u64) {
         let mut stats = self.0.lock();
         let has_writes = last_index.saturating_sub(stats.last_index) >= BUSY_ENTRIES;
         stats.last_index = last_index;
@@ -142,7 +142,7 @@ impl Load {
 }
 
 /// The rate limiter of one transfer.
-pub struct Throttle {
+pub(crate) struct Throttle {
     load: Arc<Load>,
     /// The current rate, in bytes per second.
     rate: f64,
@@ -161,18 +161,18 @@ pub struct Throttle {
 
 impl Throttle {
     /// Creates the rate limiter for sending a snapshot to another node.
-    pub fn for_snapshot(load: Arc<Load>) -> Throttle {
+    pub(crate) fn for_snapshot(load: Arc<Load>) -> Throttle {
         Throttle::new(load, limits::SNAPSHOT_RATE_BUSY, true)
     }
 
     /// Creates the rate limiter for sending the log to a lagging follower.
-    pub fn for_catch_up(load: Arc<Load>) -> Throttle {
+    pub(crate) fn for_catch_up(load: Arc<Load>) -> Throttle {
         Throttle::new(load, limits::CATCH_UP_RATE, true)
     }
 
     /// Creates the rate limiter for a full backup of `bytes` bytes. A backup is not urgent, because
     /// only the next archiving of the log waits for it.
-    pub fn for_full_backup(load: Arc<Load>, bytes: u64) -> Throttle {
+    pub(crate) fn for_full_backup(load: Arc<Load>, bytes: u64) -> Throttle {
         let in_time = bytes as f64 / limits::FULL_BACKUP_TIME.as_secs_f64();
         Throttle::new(load, in_time.max(limits::SNAPSHOT_RATE_MIN), false)
     }
@@ -202,7 +202,7 @@ impl Throttle {
     }
 
     /// Records that `bytes` were sent at `now`, and returns how long to wait before sending more.
-    pub fn pause(&mut self, bytes: usize, now: Instant) -> Duration {
+    pub(crate) fn pause(&mut self, bytes: usize, now: Instant) -> Duration {
         if now.duration_since(self.updated_at) >= RATE_UPDATE_INTERVAL {
             self.rate = self.next_rate(now);
             self.updated_at = now;

@@ -58,5 +58,5 @@ pub type Entry = openraft::alias::EntryOf<Config>;
 pub type LogId = openraft::alias::LogIdOf<Config>;
 pub type Vote = openraft::alias::VoteOf<Config>;
 pub type Membership = openraft::Membership<NodeId, Member>;
-pub type StoredMembership = openraft::alias::StoredMembershipOf<Config>;
-pub type SnapshotMeta = openraft::alias::SnapshotMetaOf<Config>;
+pub(crate) type StoredMembership = openraft::alias::StoredMembershipOf<Config>;
+pub(crate) type SnapshotMeta = openraft::alias::SnapshotMetaOf<Config>;

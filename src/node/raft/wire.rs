@@ -14,7 +14,7 @@ use openraft::raft::{
 };
 
 /// The message version that this binary writes, and the only one that it reads.
-pub const VERSION: u8 = 1;
+pub(crate) const VERSION: u8 = 1;
 
 /// Stands for the leader that authorized a leadership transfer, which a vote request does not name.
 /// No node has this id.
@@ -147,12 +147,12 @@ fn decode_flag(buf: &mut Bytes, what: &'static str) -> Result<bool, Error> {
 }
 
 /// Returns the encoded size of an entry within an AppendEntries message, in bytes.
-pub fn entry_len(entry: &Entry) -> usize {
+pub(crate) fn entry_len(entry: &Entry) -> usize {
     4 + codec::entry_len(entry)
 }
 
 /// Encodes AppendEntries.
-pub fn encode_append(request: &AppendEntriesRequest<Config>) -> Bytes {
+pub(crate) fn encode_append(request: &AppendEntriesRequest<Config>) -> Bytes {
     let capacity = 64 + request.entries.iter().map(entry_len).sum::<usize>();
     let mut out = start_message(Kind::Append, capacity);
     codec::encode_vote(&request.vote, &mut out);
@@ -171,7 +171,7 @@ pub fn encode_append(request: &AppendEntriesRequest<Config>) -> Bytes {
 }
 
 /// Decodes AppendEntries; bodies of entries stay slices of `body`.
-pub fn decode_append(body: Bytes) -> Result<AppendEntriesRequest<Config>, Error> {
+pub(crate) fn decode_append(body: Bytes) -> Result<AppendEntriesRequest<Config>, Error> {
     let mut buf = strip_header(body, Kind::Append)?;
     let vote = codec::decode_vote(&mut buf)?;
     let prev_log_id = codec::decode_log_id_option(&mut buf)?;
@@ -208,7 +208,7 @@ pub fn decode_append(body: Bytes) -> Result<AppendEntriesRequest<Config>, Error>
 }
 
 /// Encodes the reply to one AppendEntries.
-pub fn encode_append_reply(reply: &AppendReply) -> Bytes {
+pub(crate) fn encode_append_reply(reply: &AppendReply) -> Bytes {
     let mut out = start_message(Kind::AppendReply, 32);
     match reply {
         AppendReply::Success => out.put_u8(0),
@@ -226,7 +226,7 @@ pub fn encode_append_reply(reply: &AppendReply) -> Bytes {
 }
 
 /// Decodes the reply to one AppendEntries.
-pub fn decode_append_reply(body: Bytes) -> Result<AppendReply, Error> {
+pub(crate) fn decode_append_reply(body: Bytes) -> Result<AppendReply, Error> {
     let mut buf = strip_header(body, Kind::AppendReply)?;
     let reply = match decode_tag(&mut buf, "an append reply")? {
         0 => AppendReply::Success,
@@ -244,7 +244,7 @@ pub fn decode_append_reply(body: Bytes) -> Result<AppendReply, Error> {
 }
 
 /// Encodes the reply to one AppendEntries within a stream.
-pub fn encode_stream_reply(reply: &StreamAppendResult<Config>) -> Bytes {
+pub(crate) fn encode_stream_reply(reply: &StreamAppendResult<Config>) -> Bytes {
     let mut out = start_message(Kind::StreamReply, 32);
     match reply {
         Ok(matched) => {
@@ -264,7 +264,7 @@ pub fn encode_stream_reply(reply: &StreamAppendResult<Config>) -> Bytes {
 }
 
 /// Decodes the reply to one AppendEntries within a stream.
-pub fn decode_stream_reply(body: Bytes) -> Result<StreamAppendResult<Config>, Error> {
+pub(crate) fn decode_stream_reply(body: Bytes) -> Result<StreamAppendResult<Config>, Error> {
     let mut buf = strip_header(body, Kind::StreamReply)?;
     let reply = match decode_tag(&mut buf, "a stream reply")? {
         0 => Ok(codec::decode_log_id_option(&mut buf)?),
@@ -281,7 +281,7 @@ pub fn decode_stream_reply(body: Bytes) -> Result<StreamAppendResult<Config>, Er
 }
 
 /// Encodes RequestVote or PreVote.
-pub fn encode_vote(request: &VoteRequest<Config>) -> Bytes {
+pub(crate) fn encode_vote(request: &VoteRequest<Config>) -> Bytes {
     let mut out = start_message(Kind::Vote, 40);
     codec::encode_vote(&request.vote, &mut out);
     codec::encode_log_id_option(&request.last_log_id, &mut out);
@@ -293,7 +293,7 @@ pub fn encode_vote(request: &VoteRequest<Config>) -> Bytes {
 ///
 /// The message says only whether it belongs to a leadership transfer. A successor campaigns in the
 /// term after its leader's, so that term is known. The receiver must fill in the leader's id.
-pub fn decode_vote(body: Bytes) -> Result<VoteRequest<Config>, Error> {
+pub(crate) fn decode_vote(body: Bytes) -> Result<VoteRequest<Config>, Error> {
     let mut buf = strip_header(body, Kind::Vote)?;
     let vote = codec::decode_vote(&mut buf)?;
     let mut request = VoteRequest::new(vote, codec::decode_log_id_option(&mut buf)?);
@@ -306,7 +306,7 @@ pub fn decode_vote(body: Bytes) -> Result<VoteRequest<Config>, Error> {
 }
 
 /// Encodes the reply to RequestVote or PreVote.
-pub fn encode_vote_reply(reply: &VoteResponse<Config>) -> Bytes {
+pub(crate) fn encode_vote_reply(reply: &VoteResponse<Config>) -> Bytes {
     let mut out = start_message(Kind::VoteReply, 40);
     codec::encode_vote(&reply.vote, &mut out);
     codec::encode_log_id_option(&reply.last_log_id, &mut out);
@@ -315,7 +315,7 @@ pub fn encode_vote_reply(reply: &VoteResponse<Config>) -> Bytes {
 }
 
 /// Decodes the reply to RequestVote or PreVote.
-pub fn decode_vote_reply(body: Bytes) -> Result<VoteResponse<Config>, Error> {
+pub(crate) fn decode_vote_reply(body: Bytes) -> Result<VoteResponse<Config>, Error> {
     let mut buf = strip_header(body, Kind::VoteReply)?;
     let vote = codec::decode_vote(&mut buf)?;
     let last_log_id = codec::decode_log_id_option(&mut buf)?;
@@ -331,7 +331,7 @@ pub fn decode_vote_reply(body: Bytes) -> Result<VoteResponse<Config>, Error> {
 }
 
 /// Encodes a leadership transfer.
-pub fn encode_transfer(request: &TransferLeaderRequest<Config>) -> Bytes {
+pub(crate) fn encode_transfer(request: &TransferLeaderRequest<Config>) -> Bytes {
     let mut out = start_message(Kind::Transfer, 48);
     codec::encode_vote(request.from_leader(), &mut out);
     out.put_u64_le(*request.to_node_id());
@@ -340,7 +340,7 @@ pub fn encode_transfer(request: &TransferLeaderRequest<Config>) -> Bytes {
 }
 
 /// Decodes a leadership transfer.
-pub fn decode_transfer(body: Bytes) -> Result<TransferLeaderRequest<Config>, Error> {
+pub(crate) fn decode_transfer(body: Bytes) -> Result<TransferLeaderRequest<Config>, Error> {
     let mut buf = strip_header(body, Kind::Transfer)?;
     let from = codec::decode_vote(&mut buf)?;
     ensure_remaining(&buf, 8, "the successor")?;
@@ -350,7 +350,7 @@ pub fn decode_transfer(body: Bytes) -> Result<TransferLeaderRequest<Config>, Err
 }
 
 /// Encodes the reply to a leadership transfer.
-pub fn encode_transfer_reply(reply: &TransferLeaderResponse<Config>) -> Bytes {
+pub(crate) fn encode_transfer_reply(reply: &TransferLeaderResponse<Config>) -> Bytes {
     let mut out = start_message(Kind::TransferReply, 64);
     match reply {
         Ok(()) => out.put_u8(0),
@@ -369,7 +369,7 @@ pub fn encode_transfer_reply(reply: &TransferLeaderResponse<Config>) -> Bytes {
 }
 
 /// Decodes the reply to a leadership transfer.
-pub fn decode_transfer_reply(body: Bytes) -> Result<TransferLeaderResponse<Config>, Error> {
+pub(crate) fn decode_transfer_reply(body: Bytes) -> Result<TransferLeaderResponse<Config>, Error> {
     let mut buf = strip_header(body, Kind::TransferReply)?;
     let reply = match decode_tag(&mut buf, "a transfer reply")? {
         0 => Ok(()),
@@ -392,7 +392,7 @@ pub fn decode_transfer_reply(body: Bytes) -> Result<TransferLeaderResponse<Confi
 }
 
 /// Appends a snapshot's metadata to `out`.
-pub fn put_snapshot_meta(meta: &SnapshotMeta, out: &mut Vec<u8>) {
+fn put_snapshot_meta(meta: &SnapshotMeta, out: &mut Vec<u8>) {
     codec::encode_log_id_option(&meta.last_log_id, out);
     codec::encode_log_id_option(meta.last_membership.log_id(), out);
     let json = serde_json::to_vec(meta.last_membership.membership())
@@ -402,7 +402,7 @@ pub fn put_snapshot_meta(meta: &SnapshotMeta, out: &mut Vec<u8>) {
 }
 
 /// Decodes snapshot metadata written by [`put_snapshot_meta`], and advances `buf` past it.
-pub fn take_snapshot_meta(buf: &mut Bytes) -> Result<SnapshotMeta, Error> {
+fn take_snapshot_meta(buf: &mut Bytes) -> Result<SnapshotMeta, Error> {
     let last_log_id = codec::decode_log_id_option(buf)?;
     let at = codec::decode_log_id_option(buf)?;
     ensure_remaining(buf, 4, "the length of a membership")?;
@@ -416,7 +416,7 @@ pub fn take_snapshot_meta(buf: &mut Bytes) -> Result<SnapshotMeta, Error> {
 }
 
 /// Encodes a snapshot's header: the leader's vote and the snapshot's metadata.
-pub fn encode_snapshot_header(vote: &Vote, meta: &SnapshotMeta) -> Bytes {
+pub(crate) fn encode_snapshot_header(vote: &Vote, meta: &SnapshotMeta) -> Bytes {
     let mut out = start_message(Kind::SnapshotHeader, 256);
     codec::encode_vote(vote, &mut out);
     put_snapshot_meta(meta, &mut out);
@@ -424,7 +424,7 @@ pub fn encode_snapshot_header(vote: &Vote, meta: &SnapshotMeta) -> Bytes {
 }
 
 /// Decodes a snapshot's header.
-pub fn decode_snapshot_header(body: Bytes) -> Result<(Vote, SnapshotMeta), Error> {
+pub(crate) fn decode_snapshot_header(body: Bytes) -> Result<(Vote, SnapshotMeta), Error> {
     let mut buf = strip_header(body, Kind::SnapshotHeader)?;
     let vote = codec::decode_vote(&mut buf)?;
     let meta = take_snapshot_meta(&mut buf)?;
@@ -432,38 +432,38 @@ pub fn decode_snapshot_header(body: Bytes) -> Result<(Vote, SnapshotMeta), Error
 }
 
 /// Encodes the reply to a snapshot.
-pub fn encode_snapshot_reply(reply: &SnapshotResponse<Config>) -> Bytes {
+pub(crate) fn encode_snapshot_reply(reply: &SnapshotResponse<Config>) -> Bytes {
     let mut out = start_message(Kind::SnapshotReply, 24);
     codec::encode_vote(&reply.vote, &mut out);
     out.into()
 }
 
 /// Decodes the reply to a snapshot.
-pub fn decode_snapshot_reply(body: Bytes) -> Result<SnapshotResponse<Config>, Error> {
+pub(crate) fn decode_snapshot_reply(body: Bytes) -> Result<SnapshotResponse<Config>, Error> {
     let mut buf = strip_header(body, Kind::SnapshotReply)?;
     let vote = codec::decode_vote(&mut buf)?;
     ensure_consumed(&buf, SnapshotResponse::new(vote))
 }
 
 /// Encodes a request for a read index.
-pub fn encode_read_index() -> Bytes {
+pub(crate) fn encode_read_index() -> Bytes {
     start_message(Kind::ReadIndex, 0).into()
 }
 
 /// Validates a request for a read index, which has no fields.
-pub fn decode_read_index(body: Bytes) -> Result<(), Error> {
+pub(crate) fn decode_read_index(body: Bytes) -> Result<(), Error> {
     ensure_consumed(&strip_header(body, Kind::ReadIndex)?, ())
 }
 
 /// Encodes a read index.
-pub fn encode_read_index_reply(id: &LogId) -> Bytes {
+pub(crate) fn encode_read_index_reply(id: &LogId) -> Bytes {
     let mut out = start_message(Kind::ReadIndexReply, 16);
     codec::encode_log_id(id, &mut out);
     out.into()
 }
 
 /// Decodes a read index.
-pub fn decode_read_index_reply(body: Bytes) -> Result<LogId, Error> {
+pub(crate) fn decode_read_index_reply(body: Bytes) -> Result<LogId, Error> {
     let mut buf = strip_header(body, Kind::ReadIndexReply)?;
     let id = codec::decode_log_id(&mut buf)?;
     ensure_consumed(&buf, id)

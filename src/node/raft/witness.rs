@@ -38,7 +38,7 @@ pub struct Watchdog {
 impl Watchdog {
     /// Creates a timer that expires after `timeout` without contact from a leader, but not before
     /// `gate` allows the node to vote.
-    pub fn new(clock: Clock, timeout: Duration, gate: VoteGate) -> Arc<Self> {
+    pub(crate) fn new(clock: Clock, timeout: Duration, gate: VoteGate) -> Arc<Self> {
         let last_contact_ms = clock.boottime_ms().into();
         Arc::new(Self {
             clock,
@@ -56,7 +56,7 @@ impl Watchdog {
 
     /// Whether the witness should start an election: it has had no contact for the whole timeout,
     /// and it is allowed to vote.
-    pub fn expired(&self) -> bool {
+    fn expired(&self) -> bool {
         let silence_ms = self
             .clock
             .boottime_ms()
@@ -68,7 +68,7 @@ impl Watchdog {
 /// The last index that a witness may purge: the lowest that the data `voters` have reported as
 /// `durable`, and at most the index of its own snapshot, `snapshot_index`. Returns `None` if
 /// nothing may be purged, as when a voter has never reported.
-pub fn purge_upto(
+fn purge_upto(
     voters: impl IntoIterator<Item = NodeId>,
     durable: &BTreeMap<NodeId, u64>,
     snapshot_index: u64,
@@ -286,7 +286,7 @@ impl Group {
 
     /// Whether the log is larger than `log_cap_bytes`, or has reached `log_keep_bytes` while disk
     /// space is low.
-    pub fn log_over_cap(&self) -> bool {
+    pub(crate) fn log_over_cap(&self) -> bool {
         let bytes = self.log.stats().bytes;
         let is_long = bytes >= self.options.log_keep_bytes;
         bytes > self.options.log_cap_bytes || is_long && self.log.space() != Space::Ok

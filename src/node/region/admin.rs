@@ -210,7 +210,7 @@ impl Region {
     }
 
     /// Makes this source forget its standby. Returns the status before that.
-    pub async fn detach(&self) -> Result<RegionStatus, Error> {
+    async fn detach(&self) -> Result<RegionStatus, Error> {
         let primary = self.primary()?;
         if !primary.with(|core| region::is_standby(core)).await? {
             requests::order_others(self, primary, Kind::Detach).await?;

@@ -18,7 +18,7 @@ pub mod headroom;
 mod heap;
 pub mod integrity;
 mod large_rows;
-pub mod limits;
+mod limits;
 mod partition;
 pub mod point_reads;
 mod position;

@@ -137,7 +137,7 @@ fn keep_last(changes: &mut [Slot]) {
 
 impl WriteBuffer {
     /// Appends a batch.
-    pub fn push(&mut self, rows: WriteBatch) {
+    pub(crate) fn push(&mut self, rows: WriteBatch) {
         if rows.is_empty() {
             return;
         }
@@ -167,7 +167,7 @@ impl WriteBuffer {
     }
 
     /// The encoded size of all batches, in bytes.
-    pub fn bytes(&self) -> usize {
+    pub(crate) fn bytes(&self) -> usize {
         self.bytes
     }
 

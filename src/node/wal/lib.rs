@@ -26,7 +26,7 @@ mod error;
 mod extents;
 mod fault_injection;
 mod index;
-pub mod limits;
+mod limits;
 mod read;
 pub mod record;
 mod recover;

@@ -22,7 +22,7 @@ use crate::limits;
 
 /// The number of bytes that a disk is assumed to write atomically. The assumption also holds for
 /// disks with 4 KiB sectors.
-pub const SECTOR: u32 = 512;
+pub(crate) const SECTOR: u32 = 512;
 /// The size of a record header, in bytes.
 pub const HEAD: u32 = 40;
 /// The alignment of records, in bytes. Bodies are padded to it with zeros.
@@ -101,7 +101,7 @@ pub fn header_offset(pos: u32) -> u32 {
 }
 
 /// The size on disk of a record whose body has `len` bytes.
-pub fn stored_len(len: u32) -> u32 {
+pub(crate) fn stored_len(len: u32) -> u32 {
     HEAD + len.next_multiple_of(ALIGN)
 }
 
@@ -208,7 +208,7 @@ pub fn is_torn(at: u32, stored: &[u8]) -> bool {
 }
 
 /// Whether all bytes are zero.
-pub fn is_zero(bytes: &[u8]) -> bool {
+pub(crate) fn is_zero(bytes: &[u8]) -> bool {
     // Check the first byte on its own, because it is nonzero in most buffers. The full scan
     // compiles to SIMD instructions.
     bytes.first().is_none_or(|b| *b == 0)
@@ -257,7 +257,7 @@ pub fn has_valid_checksum(head: &Head, stored: &[u8]) -> bool {
 
 /// Returns the maximum length of a record body in a segment of `segment_len` bytes, leaving room
 /// for the segment header, the initial state record and the overhead of encryption.
-pub fn body_max(segment_len: u32) -> u32 {
+pub(crate) fn body_max(segment_len: u32) -> u32 {
     let state = stored_len(super::state::State::LEN_MAX as u32);
     let rest = segment_len.saturating_sub(super::segment::FIRST_RECORD + state + 2 * SECTOR);
     rest.saturating_sub(HEAD).min(limits::BATCH_LEN_MAX as u32)

@@ -67,7 +67,7 @@ impl Group {
 
     /// Proposes the engine's batches to Raft, until Raft stops or `alone` no longer says whether
     /// this node is the whole cluster.
-    pub async fn propose(self: Arc<Self>, alone: bool) {
+    pub(crate) async fn propose(self: Arc<Self>, alone: bool) {
         self.run_proposer(alone, &self.engine.propose, None).await;
         // The wakeup that ended the loop was for a batch, which the next proposer must take.
         proposers::wake(&self.engine);

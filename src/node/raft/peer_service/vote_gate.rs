@@ -36,7 +36,7 @@ pub struct VoteGate {
 
 impl VoteGate {
     /// Creates an open gate, with which the node may vote at once.
-    pub fn open(clock: Clock) -> Self {
+    pub(crate) fn open(clock: Clock) -> Self {
         Self {
             clock,
             opens_at: Arc::default(),
@@ -46,7 +46,7 @@ impl VoteGate {
     }
 
     /// Creates a gate that withholds the node's votes until `time` has passed.
-    pub fn closed_for(clock: Clock, time: Duration) -> Self {
+    pub(crate) fn closed_for(clock: Clock, time: Duration) -> Self {
         // Add a millisecond, because the clock rounds down.
         let opens_at = clock.boottime_ms() + time.as_millis() as u64 + 1;
         Self {
@@ -68,7 +68,7 @@ impl VoteGate {
     }
 
     /// The time until the gate opens, or zero if it is open.
-    pub fn remaining(&self) -> Duration {
+    pub(crate) fn remaining(&self) -> Duration {
         let opens_at = self.opens_at.load(Ordering::Relaxed);
         Duration::from_millis(opens_at.saturating_sub(self.clock.boottime_ms()))
     }
@@ -80,12 +80,12 @@ impl VoteGate {
 
     /// Returns a node whose vote request or heartbeat showed that this node is an existing member.
     /// If this node's log is empty, the log must then have been lost.
-    pub fn remembered_by(&self) -> Option<NodeId> {
+    pub(crate) fn remembered_by(&self) -> Option<NodeId> {
         Some(self.remembered_by.load(Ordering::Relaxed)).filter(|id| *id != 0)
     }
 
     /// Records that `node` knows this node as an existing member; see [`VoteGate::remembered_by`].
-    pub fn note_remembered_by(&self, node: NodeId) {
+    pub(crate) fn note_remembered_by(&self, node: NodeId) {
         self.remembered_by.store(node, Ordering::Relaxed);
     }
 
@@ -97,7 +97,7 @@ impl VoteGate {
     }
 
     /// Waits until the node is allowed to vote.
-    pub async fn opened(&self) {
+    pub(crate) async fn opened(&self) {
         loop {
             let opened = self.opened.notified();
             if !self.awaits_admission() {
