@@ -56,7 +56,7 @@ pub struct Operation {
 }
 
 /// The state after `op` is applied to `state`, or `None` if `reply` is impossible in that state.
-pub fn step(state: &Value, op: &Op, reply: Option<&Reply>) -> Option<Value> {
+pub(crate) fn step(state: &Value, op: &Op, reply: Option<&Reply>) -> Option<Value> {
     let replied = |expected: Reply| reply.is_none_or(|r| *r == expected);
     match op {
         Op::Get => replied(Reply::Read(state.clone())).then(|| state.clone()),

@@ -67,7 +67,7 @@ pub enum Refused {
 }
 
 /// Limits failed sign-ins and concurrent password checks.
-pub struct LoginThrottle {
+pub(crate) struct LoginThrottle {
     by_address_and_name: attempts::Attempts,
     by_address: Mutex<HashMap<IpAddr, (Instant, u32)>>,
     /// The window start and attempt count for each member name. The key is a hash of the name,
@@ -85,7 +85,7 @@ impl LoginThrottle {
     ///
     /// # Errors
     /// Fails if the dummy password hash cannot be computed.
-    pub fn new() -> anyhow::Result<LoginThrottle> {
+    fn new() -> anyhow::Result<LoginThrottle> {
         Ok(LoginThrottle {
             by_address_and_name: attempts::Attempts::default(),
             by_address: Mutex::default(),
@@ -192,7 +192,7 @@ fn count<K: Eq + std::hash::Hash>(
 ///
 /// # Errors
 /// Fails if a file or the database cannot be written.
-pub fn prepare(store: &Store, dir: &Path) -> anyhow::Result<()> {
+pub(crate) fn prepare(store: &Store, dir: &Path) -> anyhow::Result<()> {
     // If the database was lost but the files survived, reuse their secrets.
     let read_secret = |name: &str| {
         let secret = input::read_token(dir.join(name)).ok();
@@ -246,7 +246,7 @@ pub fn prepare(store: &Store, dir: &Path) -> anyhow::Result<()> {
 }
 
 /// Generates a token ID.
-pub fn new_token_id() -> String {
+pub(crate) fn new_token_id() -> String {
     format!("t-{:010x}", rand::random::<u64>() >> 24)
 }
 
@@ -254,7 +254,7 @@ pub fn new_token_id() -> String {
 ///
 /// # Errors
 /// Fails if Argon2 reports an error.
-pub fn hash(password: &str) -> anyhow::Result<String> {
+pub(crate) fn hash(password: &str) -> anyhow::Result<String> {
     let hash = Argon2::default().hash_password(password.as_bytes());
     Ok(hash
         .map_err(|e| anyhow!("cannot hash the password: {e}"))?

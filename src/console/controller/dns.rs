@@ -26,7 +26,7 @@ pub struct Options {
 }
 
 /// Returns the DNS name of the service `id` in `zone`.
-pub fn name_of(id: &str, zone: &str) -> String {
+pub(crate) fn name_of(id: &str, zone: &str) -> String {
     format!("{id}.{zone}")
 }
 

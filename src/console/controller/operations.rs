@@ -601,7 +601,7 @@ impl Operations {
     ///
     /// # Errors
     /// As for [`Operations::node_log`].
-    pub fn log(&self, id: &str, node: u64) -> Result<String, Error> {
+    fn log(&self, id: &str, node: u64) -> Result<String, Error> {
         self.authorize_node_log(id, node)?;
         let log = self.console.services.provider.log(id, node);
         log.map_err(|e| Error::Missing(format!("cannot read the log of node {node}: {e:#}")))

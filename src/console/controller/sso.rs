@@ -151,7 +151,7 @@ impl SingleSignOn {
     }
 
     /// Describes the configuration for administrators.
-    pub fn describe(&self) -> SsoProvider {
+    pub(crate) fn describe(&self) -> SsoProvider {
         let config = self.config.clone();
         SsoProvider {
             label: config.label,

@@ -8,7 +8,7 @@
 //! - An invitation appears in no event, log or error.
 
 mod invitation;
-pub mod kubernetes;
+pub(crate) mod kubernetes;
 pub(crate) mod status;
 
 use std::path::PathBuf;

@@ -36,7 +36,7 @@ const WRITE_QUERY: &str = "fieldManager=pontoon-console&fieldValidation=Strict";
 
 /// Why a request failed.
 #[derive(Debug, thiserror::Error)]
-pub enum ApiError {
+pub(crate) enum ApiError {
     #[error("the Kubernetes API refused a request: {message}")]
     Refused { code: u16, message: String },
     #[error("cannot reach the Kubernetes API: {0}")]
@@ -44,7 +44,7 @@ pub enum ApiError {
 }
 
 impl ApiError {
-    pub fn has_code(&self, expected: u16) -> bool {
+    pub(crate) fn has_code(&self, expected: u16) -> bool {
         matches!(self, ApiError::Refused { code, .. } if *code == expected)
     }
 

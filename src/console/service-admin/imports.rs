@@ -120,11 +120,11 @@ struct Job {
 
 /// The running imports, by service ID.
 #[derive(Default)]
-pub struct Imports(Mutex<BTreeMap<String, Job>>);
+pub(crate) struct Imports(Mutex<BTreeMap<String, Job>>);
 
 impl Imports {
     /// The running import of a service, if any.
-    pub fn of(&self, id: &str) -> Option<Import> {
+    fn of(&self, id: &str) -> Option<Import> {
         self.0.lock().get(id).map(|job| job.import.clone())
     }
 

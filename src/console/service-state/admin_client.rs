@@ -18,7 +18,7 @@ pub async fn connect(deployment: &Deployment, peer: &str, id: u64) -> anyhow::Re
 
 /// Limits an admin request to [`REQUEST_TIMEOUT`], because a membership change would wait forever
 /// if the cluster has no majority.
-pub async fn with_timeout<T>(
+pub(crate) async fn with_timeout<T>(
     request: impl Future<Output = Result<T, tonic::Status>>,
 ) -> Result<T, tonic::Status> {
     let late = |_| tonic::Status::deadline_exceeded("timed out waiting for a reply");

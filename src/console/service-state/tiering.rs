@@ -67,7 +67,7 @@ impl Tierings {
     }
 
     /// The disk size of a tiered service with `plan`, in MiB, or 0 if the plan has no limit.
-    pub fn tiered_disk_mib(plan: &Plan) -> u64 {
+    pub(crate) fn tiered_disk_mib(plan: &Plan) -> u64 {
         match plan.disk_mib {
             0 => 0,
             mib => mib.max(pontoon_config::tiered_disk_mib(plan.memory_mib.into())),

@@ -115,7 +115,7 @@ pub(crate) fn verify_csrf(expected: &str, sent: &str) -> Result<(), CsrfError> {
 
 /// A form's CSRF token is missing or wrong.
 #[derive(Debug)]
-pub struct CsrfError;
+pub(crate) struct CsrfError;
 
 impl From<CsrfError> for Response {
     fn from(_: CsrfError) -> Response {

@@ -19,7 +19,7 @@ pub const CLIENT_PORT_NAME: &str = "redis";
 pub const CONTAINER: &str = "pontoon";
 
 /// Maximum length of a cache's name. With any suffix added, the name still fits in a DNS label.
-pub const NAME_LEN_MAX: usize = 40;
+pub(crate) const NAME_LEN_MAX: usize = 40;
 /// The suffixes of Services, which a cache's own name must not end in.
 pub(crate) const RESERVED_SUFFIXES: [&str; 3] = ["-replica", "-any", "-nodes"];
 

@@ -34,7 +34,7 @@ impl Quantity {
     }
 
     /// The value in thousandths; `None` if it is not a quantity or is negative.
-    pub fn millis(&self) -> Option<u64> {
+    pub(crate) fn millis(&self) -> Option<u64> {
         self.value().map(|value| (value * 1000.0).round() as u64)
     }
 

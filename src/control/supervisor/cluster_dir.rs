@@ -87,7 +87,7 @@ impl ClusterDir {
 
     /// Writes the certificates and the nodes' configuration files, and renews expiring
     /// certificates.
-    pub fn prepare(&self) -> anyhow::Result<()> {
+    pub(crate) fn prepare(&self) -> anyhow::Result<()> {
         let ids: Vec<u64> = self.spec.nodes.iter().map(|n| n.id).collect();
         let mut names = Vec::new();
         if !self.spec.local().is_loopback() {
@@ -315,7 +315,7 @@ impl ClusterDir {
     }
 
     /// Handles the exit of the process `name`: deletes its files if it is a removed node.
-    pub fn forget(&self, name: &str) {
+    pub(crate) fn forget(&self, name: &str) {
         let Some(id) = name.strip_prefix("node ").and_then(|id| id.parse().ok()) else {
             return;
         };
@@ -339,7 +339,7 @@ impl ClusterDir {
     }
 
     /// The paths of the cluster's admin certificate, its key and the CA certificate.
-    pub fn credentials(&self) -> Files {
+    pub(crate) fn credentials(&self) -> Files {
         credentials(&self.dir)
     }
 }

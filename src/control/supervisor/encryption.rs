@@ -33,7 +33,8 @@ pub(crate) use disks::{
 pub use disks::{check_abandoned, delete_unencrypted, list_disks, rewrap_idle};
 pub use key::DiskKey;
 pub use pontoon_disk_key::missing_keys_warning;
-pub use takeover::{is_supervisor_outdated, kill_outdated_supervisor};
+pub(crate) use takeover::is_supervisor_outdated;
+pub use takeover::kill_outdated_supervisor;
 
 /// The file that names the disk key for a cluster that has not been created yet.
 const INITIAL_KEY_FILE: &str = "initial-disk-key.json";

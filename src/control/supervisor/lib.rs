@@ -23,7 +23,7 @@ mod docker_host;
 pub mod encryption;
 mod error;
 mod launch;
-pub mod limits;
+mod limits;
 mod liveness;
 pub mod managed;
 mod node_variables;

@@ -32,7 +32,7 @@ pub struct Identity {
 
 impl Identity {
     /// Returns the identity of the process that currently has `pid`, or `None` if there is none.
-    pub fn of(pid: u32) -> Option<Identity> {
+    pub(crate) fn of(pid: u32) -> Option<Identity> {
         let stat = read_stat(pid).ok()?;
         Identity::parse(pid, &stat, pontoon_common::clock::boot()?)
     }
@@ -54,7 +54,7 @@ impl Identity {
 
     /// Whether the process may still be running. A lack of file descriptors or memory proves
     /// nothing, and must not get a process started twice or its files deleted.
-    pub fn is_running(&self) -> bool {
+    pub(crate) fn is_running(&self) -> bool {
         let stat = match read_stat(self.pid) {
             Ok(stat) => stat,
             Err(error) => {

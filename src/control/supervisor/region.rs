@@ -62,7 +62,7 @@ pub fn link(dir: &Path) -> anyhow::Result<Option<Link>> {
 }
 
 /// Deletes the link, after which the other region cannot connect.
-pub fn remove_link(dir: &Path) -> anyhow::Result<()> {
+pub(crate) fn remove_link(dir: &Path) -> anyhow::Result<()> {
     let path = link_path(dir);
     unless_missing(std::fs::remove_file(&path), &path)?;
     Ok(fs::sync_dir(dir)?)
@@ -218,7 +218,7 @@ pub fn interrupted_switch(root: &Path) -> anyhow::Result<Option<String>> {
 }
 
 /// Fails unless all shards of the service in `root` are known to have data of the same copy.
-pub fn check_not_switching(root: &Path) -> anyhow::Result<()> {
+pub(crate) fn check_not_switching(root: &Path) -> anyhow::Result<()> {
     ensure!(
         interrupted_switch(root)?.is_none(),
         "the service is switching to a new copy, which shard 0 must complete first"

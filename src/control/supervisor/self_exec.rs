@@ -79,7 +79,7 @@ pub fn path() -> std::io::Result<PathBuf> {
 }
 
 /// Whether `exe`, as read from `/proc`, names a binary that was replaced or deleted.
-pub fn is_replaced(exe: &Path) -> bool {
+pub(crate) fn is_replaced(exe: &Path) -> bool {
     exe.to_string_lossy().ends_with(" (deleted)")
 }
 

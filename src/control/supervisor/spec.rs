@@ -256,7 +256,7 @@ impl Spec {
 
     /// Returns the host in the service URI: the one that the user chose, or else the bind address,
     /// with `localhost` for a loopback or wildcard address.
-    pub fn host(&self) -> String {
+    pub(crate) fn host(&self) -> String {
         if let Some(host) = self.named_host() {
             return host.to_string();
         }
@@ -405,7 +405,7 @@ impl Spec {
     }
 
     /// The addresses of the Docker hosts, which the server certificate must include.
-    pub fn hosts(&self) -> Vec<String> {
+    pub(crate) fn hosts(&self) -> Vec<String> {
         let hosts = self.engines.as_ref().map(|g| DockerHosts::read(&g.file));
         let known = hosts.and_then(Result::ok).map_or(Vec::new(), |e| e.all);
         known.iter().map(|e| e.address.to_string()).collect()

@@ -23,7 +23,7 @@ use super::spec::replace;
 use crate::{certs, encryption};
 
 /// The file's name.
-pub const FILE: &str = "service.json";
+pub(crate) const FILE: &str = "service.json";
 
 /// The content of `service.json`.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -83,7 +83,7 @@ impl Default for Config {
 }
 
 impl Config {
-    pub fn read(file: &Path) -> anyhow::Result<Config> {
+    pub(crate) fn read(file: &Path) -> anyhow::Result<Config> {
         let mut config = Config::parse(&input::read_text(file)?)?;
         config.dir = file.parent().map(Path::to_path_buf).unwrap_or_default();
         Ok(config)

@@ -92,7 +92,7 @@ impl AlertMetric {
     }
 
     /// The text that follows a value.
-    pub fn unit(self) -> &'static str {
+    fn unit(self) -> &'static str {
         match self {
             Self::Memory | Self::HitRatio | Self::DiskReads => "%",
             Self::DiskLatency => " ms",

@@ -400,7 +400,7 @@ impl Thresholds {
     }
 
     /// Frees the state of a deleted service.
-    pub fn remove(&self, id: &str) {
+    pub(crate) fn remove(&self, id: &str) {
         self.states.lock().remove(id);
     }
 }

@@ -99,7 +99,7 @@ impl Reading {
         }))
     }
 
-    pub fn value(&self, metric: Metric) -> Option<f64> {
+    pub(crate) fn value(&self, metric: Metric) -> Option<f64> {
         let (value, weight) = self.0[metric as usize];
         (weight > 0.0).then_some(value)
     }
@@ -109,7 +109,7 @@ impl Reading {
     }
 
     /// Combines two readings into one that covers both of their periods.
-    pub fn merge(&self, other: &Reading) -> Reading {
+    pub(crate) fn merge(&self, other: &Reading) -> Reading {
         Reading::new(|metric| {
             let (a, a_weight) = self.0[metric as usize];
             let (b, b_weight) = other.0[metric as usize];
@@ -161,7 +161,7 @@ impl Range {
     }
 
     /// Returns the duration of one data point in this range, in milliseconds.
-    pub fn step_ms(self) -> i64 {
+    pub(crate) fn step_ms(self) -> i64 {
         match self {
             Range::Hour => 15_000,
             Range::Day => 5 * 60_000,

@@ -78,7 +78,7 @@ impl Local {
     ///
     /// # Errors
     /// Fails if the flags are invalid or `dir` cannot be created.
-    pub fn open(dir: PathBuf, config: &ProviderConfig) -> anyhow::Result<Local> {
+    pub(crate) fn open(dir: PathBuf, config: &ProviderConfig) -> anyhow::Result<Local> {
         Local::new(dir, config.bind, Endpoint::from_args(&config.certificate)?)
     }
 

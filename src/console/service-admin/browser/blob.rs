@@ -65,7 +65,7 @@ impl Blob {
     }
 
     /// Truncates a name to `BROWSED_LEN` bytes for a listing, and returns whether it was truncated.
-    pub fn name(bytes: &[u8]) -> (Blob, bool) {
+    pub(crate) fn name(bytes: &[u8]) -> (Blob, bool) {
         match bytes
             .get(..BROWSED_LEN)
             .filter(|_| bytes.len() > BROWSED_LEN)

@@ -125,7 +125,7 @@ pub struct Refusal {
 
 impl Refusal {
     /// Creates a refusal that attributes `error` to one field of the edit.
-    pub fn at(field: &'static str, error: Error) -> Refusal {
+    fn at(field: &'static str, error: Error) -> Refusal {
         Refusal {
             field,
             error,
@@ -134,7 +134,7 @@ impl Refusal {
     }
 
     /// Creates a refusal for an invalid value in one field of the edit.
-    pub fn invalid(field: &'static str, message: impl Into<String>) -> Refusal {
+    fn invalid(field: &'static str, message: impl Into<String>) -> Refusal {
         Refusal::at(field, Error::Invalid(message.into()))
     }
 }

@@ -89,7 +89,7 @@ impl DataType {
     }
 
     /// The type in a reply to TYPE, or `None` if the key does not exist.
-    pub fn of(reply: &[u8]) -> Option<DataType> {
+    pub(crate) fn of(reply: &[u8]) -> Option<DataType> {
         let mut all = DataType::ALL.into_iter();
         all.find(|kind| kind.redis_name() == reply)
     }

@@ -107,7 +107,7 @@ impl List {
         lists.find_map(|list| Some((list, rule.strip_prefix(list.prefix())?)))
     }
 
-    pub fn error(self, reason: &str) -> Error {
+    pub(crate) fn error(self, reason: &str) -> Error {
         Error::Invalid(format!("{}: {reason}", self.name()))
     }
 

@@ -15,7 +15,7 @@ pub(super) const PREVIEW_LEN: usize = 160;
 /// The encoding with which a form's text represents a value's bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, strum::EnumString, strum::IntoStaticStr)]
 #[strum(serialize_all = "lowercase", ascii_case_insensitive)]
-pub enum Format {
+pub(crate) enum Format {
     Text,
     Crlf,
     Escaped,
@@ -23,7 +23,7 @@ pub enum Format {
 
 impl Format {
     /// The values and labels for the "Format" drop-down list.
-    pub const OPTIONS: [(&'static str, &'static str); 3] = [
+    pub(crate) const OPTIONS: [(&'static str, &'static str); 3] = [
         ("text", "Text"),
         ("crlf", "Text with CRLF line ends"),
         ("escaped", r"Escaped bytes (\xHH, \r, \\)"),
@@ -31,7 +31,7 @@ impl Format {
 
     /// Encodes `bytes` in the most readable format that preserves them. Returns the format and the
     /// text.
-    pub fn encode(bytes: &[u8]) -> (Format, String) {
+    pub(crate) fn encode(bytes: &[u8]) -> (Format, String) {
         let is_plain = |text: &str| !text.contains(|c| is_unprintable(c) && c != '\n' && c != '\t');
         if let Ok(text) = std::str::from_utf8(bytes) {
             let lines = text.replace("\r\n", "\n");
@@ -46,7 +46,7 @@ impl Format {
     }
 
     /// Decodes submitted text in this format into bytes.
-    pub fn decode(self, text: &str) -> Result<Vec<u8>, String> {
+    pub(crate) fn decode(self, text: &str) -> Result<Vec<u8>, String> {
         let lines = text.replace("\r\n", "\n");
         match self {
             Format::Text => Ok(lines.into_bytes()),

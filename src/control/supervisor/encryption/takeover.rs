@@ -12,7 +12,7 @@ use crate::spec;
 use crate::status_file::{StatusFile, node_name};
 
 /// Whether a supervisor of a release without encrypted disks runs the cluster in `dir`.
-pub fn is_supervisor_outdated(dir: &Path) -> bool {
+pub(crate) fn is_supervisor_outdated(dir: &Path) -> bool {
     outdated_supervisor(dir).is_some()
 }
 

@@ -68,7 +68,7 @@ pub fn record(root: &Path, status: &RegionStatus) -> anyhow::Result<()> {
 
 /// Records that the standby in `root`, which had the status `before`, has been promoted. Its nodes
 /// could be lost before the supervisor next asks them.
-pub fn record_promotion(root: &Path, before: &RegionStatus) -> anyhow::Result<()> {
+pub(crate) fn record_promotion(root: &Path, before: &RegionStatus) -> anyhow::Result<()> {
     let promoted = RegionStatus {
         role: "source".into(),
         generation: before.generation + 1,

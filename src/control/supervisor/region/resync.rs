@@ -43,7 +43,7 @@ impl Drop for Pending<'_> {
 ///
 /// # Errors
 /// Fails with the supervisor's reason if it refuses, or if it does not answer.
-pub async fn request(root: &Path, peer: &str) -> anyhow::Result<()> {
+pub(crate) async fn request(root: &Path, peer: &str) -> anyhow::Result<()> {
     clear_failure(root)?;
     spec::replace(&root.join(REQUESTED), peer.as_bytes(), false)?;
     let _pending = Pending(root);
