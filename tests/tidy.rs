@@ -163,7 +163,7 @@ const RATCHETS: [Ratchet; 2] = [
     },
     Ratchet {
         advice: "return a typed error instead of a `String`",
-        lines_max: 114,
+        lines_max: 96,
         matches: has_string_error,
         bad_example: "fn parse() -> Result<Vec<u8>, String> {",
         good_example: "fn parse() -> Result<BTreeMap<u8, String>> {",
