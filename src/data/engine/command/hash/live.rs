@@ -86,8 +86,8 @@ impl<'a> LiveHash<'a> {
         self.iter().map(|(field, value, _)| (field, value))
     }
 
-    /// Runs one step of HSCAN; see [`Hash::scan_with_expiry`]. Expired fields are skipped, but count
-    /// towards `count`.
+    /// Runs one step of HSCAN; see [`Hash::scan_with_expiry`]. Expired fields are skipped, but
+    /// count towards `count`.
     pub(crate) fn scan(
         self,
         cursor: u64,
