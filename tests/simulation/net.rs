@@ -23,8 +23,8 @@ use pontoon_net::tls::Identity;
 use pontoon_net::transport::{
     Accepted, BoxFuture, Dial, Handshake, Listen, PeerStream, Protocol, Stream,
 };
-use pontoon_server::listener::{Job, Pool, assign};
-use pontoon_server::{Server, shards};
+use pontoon_server::Server;
+use pontoon_server::listener::{Job, Pool, assign, shard_receiver};
 
 use crate::duplicates::{Recording, Replays};
 use crate::trace::Trace;
@@ -353,7 +353,7 @@ impl Net {
 
     /// Starts passing a node's client connections and shard sessions to `pool`.
     pub(crate) fn open_pool(&self, host: u64, server: &Arc<Server>, pool: Pool) {
-        let receiver = shards::receiver(server, pool.clone());
+        let receiver = shard_receiver(server, pool.clone());
         self.0.lock().pools.insert(host, (pool, receiver));
     }
 

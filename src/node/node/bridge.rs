@@ -11,10 +11,9 @@ use pontoon_net::transport::Stream;
 use pontoon_raft::direct::ClientThread;
 use pontoon_raft::group::Group;
 use pontoon_raft::standby_progress;
-use pontoon_server::forward::Dial;
 use pontoon_server::listener::{Pool, PoolThread, run_on_each_thread};
 use pontoon_server::presence::Contact;
-use pontoon_server::{ClusterView, Peer, RaftStats, Server, wait};
+use pontoon_server::{ClusterView, Dial, Peer, RaftStats, Server, wait};
 
 /// The server's reference to the Raft group. It is empty until Raft has started.
 pub(crate) type GroupSlot = Arc<OnceLock<Arc<Group>>>;

@@ -18,8 +18,8 @@ use pontoon_net::transport::{BoxFuture, Dial, Listen, TlsDial, TlsListen};
 use pontoon_raft::group::Group;
 use pontoon_region::Region;
 use pontoon_region::connector::Connector;
-use pontoon_server::listener::{Pool, limit_while_replicated, start_pool};
-use pontoon_server::{Server, handoff, shards, tls_policy};
+use pontoon_server::listener::{Pool, limit_while_replicated, shard_receiver, start_pool};
+use pontoon_server::{Server, handoff, tls_policy};
 use pontoon_store::{Backend, Rocks};
 use pontoon_wal::disk::{self, Disk};
 
@@ -161,7 +161,7 @@ impl Env for SystemEnv {
                 key: config.tls_key.clone(),
             };
             let pool = start_client_threads(config, server, Some(pair))?;
-            let _ = self.shards.set(shards::receiver(server, pool.clone()));
+            let _ = self.shards.set(shard_receiver(server, pool.clone()));
 
             let tcp = bind(config.client_addr)?;
             tokio::spawn(pool.clone().accept(tcp, false));

@@ -100,6 +100,6 @@ impl Service for ServerShards {
     }
 
     fn store_setting(&self, core: &mut EngineState, name: &str, value: &str) {
-        pontoon_server::commands::config::store_entry(core, name, value);
+        pontoon_server::runtime_config::store_entry(core, name, value);
     }
 }

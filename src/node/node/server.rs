@@ -41,34 +41,33 @@ pub(crate) fn create(
     let direct = Arc::new(GroupDialer(group.clone()));
     let dialer = Arc::new(forward::Links::new(direct));
 
-    let server = Arc::new(Server {
-        freshness: Arc::new(staleness::Freshness::from(env.clock())),
-        facts: {
-            let group = group.clone();
-            Arc::new(move || match group.get() {
-                Some(group) => bridge::raft_stats(group),
-                None => RaftStats::default(),
-            })
-        },
-        acks: {
-            let group = group.clone();
-            wait::with_progress(move || match group.get() {
-                Some(group) => bridge::progress_of_standbys(group),
-                None => Vec::new(),
-            })
-        },
-        reload: {
-            let group = group.clone();
-            Arc::new(move || {
-                let group = group
-                    .get()
-                    .ok_or("the node has no store, or has not started yet")?;
-                group.start_reload();
-                Ok(())
-            })
-        },
-        ..Server::new(engine.clone(), options, clients, view, dialer)
-    });
+    let mut server = Server::new(engine.clone(), options, clients, view, dialer);
+    server.freshness = Arc::new(staleness::Freshness::from(env.clock()));
+    server.facts = {
+        let group = group.clone();
+        Arc::new(move || match group.get() {
+            Some(group) => bridge::raft_stats(group),
+            None => RaftStats::default(),
+        })
+    };
+    server.acks = {
+        let group = group.clone();
+        wait::with_progress(move || match group.get() {
+            Some(group) => bridge::progress_of_standbys(group),
+            None => Vec::new(),
+        })
+    };
+    server.reload = {
+        let group = group.clone();
+        Arc::new(move || {
+            let group = group
+                .get()
+                .ok_or("the node has no store, or has not started yet")?;
+            group.start_reload();
+            Ok(())
+        })
+    };
+    let server = Arc::new(server);
 
     server.live.timeout_s.store(config.idle_timeout_s, Relaxed);
     runtime_config::set_protocols(&server.live, config.http, config.sentinel);

@@ -16,11 +16,11 @@ use pontoon_engine::command::table::Spec;
 use pontoon_engine::command::{Args, CommandError};
 
 use super::acllog::{Context, Entry, Reason};
-use super::clients::Client;
-use super::dispatch::wall_us;
+use super::clients::{self, Client};
 use super::pubsub::Kind;
-use super::{Server, Session, commands};
+use super::{Server, Session};
 use crate::logins::tokens::Validity;
+use crate::stats::wall_us;
 
 /// A sentinel for "not looked up yet". It differs from every real version of the user table.
 const NO_VERSION: u64 = u64::MAX;
@@ -237,7 +237,7 @@ fn add_entry(
             },
             object: object.to_vec(),
             user,
-            client: commands::client::line(&session.client).trim_end().into(),
+            client: clients::line(&session.client).trim_end().into(),
             created_ms: now,
             updated_ms: now,
         },

@@ -1,6 +1,7 @@
 //! The part of a client's state that other connections can access. `registry` lists the clients.
 
 pub(crate) mod footprint;
+mod line;
 mod names;
 mod registry;
 
@@ -17,6 +18,7 @@ use pontoon_common::memory::pressure;
 use pontoon_settings::Setting;
 
 use self::footprint::{Footprint, MESSAGE_OVERHEAD};
+pub(crate) use self::line::{flags, line};
 use self::names::Names;
 pub use self::registry::Clients;
 pub(crate) use self::registry::{node_of, shard_of};
@@ -47,7 +49,7 @@ pub struct Client {
     pub(crate) names: Arc<Names>,
     pub(crate) footprint: Footprint,
     /// The capabilities that the client announced with REPLCONF.
-    pub(crate) announced: Mutex<crate::replicas::ReplicaCapabilities>,
+    pub(crate) announced: Mutex<ReplicaCapabilities>,
     /// The client has sent CLIENT CAPA REDIRECT. Not even RESET clears this.
     pub(crate) capa_redirect: AtomicBool,
     /// The client has sent CLIENT CAPA SHARDS, and so sees each shard by itself.
@@ -87,7 +89,39 @@ pub struct Client {
     pub(crate) is_http: AtomicBool,
     pub(crate) durability: ClientDurability,
     pub(crate) credentials: Credentials,
-    pub(crate) lease: crate::presence::Lease,
+    pub(crate) lease: Lease,
+}
+
+/// The reply to a client that exceeds maxclients.
+pub const MAX_CLIENTS_ERROR: &[u8] = b"-ERR max number of clients reached\r\n";
+
+/// The capabilities that a client announced with REPLCONF.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct ReplicaCapabilities {
+    /// `capa eof`: the client accepts a copy whose length is not known in advance.
+    pub eof: bool,
+    /// `capa pontoon`: the client is Pontoon, which can load every RDB format that this node
+    /// writes.
+    pub pontoon: bool,
+    /// `capa joined`: the copy is a part of a file with all shards.
+    pub joined: bool,
+    /// `capa exact`: the client prefers a newer format to the loss of released stream entries.
+    pub exact: bool,
+    /// `capa rdb-channel-repl`, which Redis 8.0 and later send.
+    pub redis_8: bool,
+    /// The major and minor version from REPLCONF VERSION, which only Valkey sends.
+    pub valkey: Option<(u8, u8)>,
+}
+
+/// The state of a session that another node forwards here.
+#[derive(Default)]
+pub(crate) struct Lease {
+    /// The id of that node, or 0 if it belongs to another shard.
+    pub node: OnceLock<u64>,
+    /// For a routed session or a shard session, the shard and the id of the node that opened it.
+    pub router: OnceLock<(u16, u64)>,
+    /// That node is silent, so the session's blocked command must be withdrawn.
+    pub has_lapsed: AtomicBool,
 }
 
 /// Estimated bytes that a connection uses apart from its buffers: its task, session and parser.

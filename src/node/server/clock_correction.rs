@@ -86,7 +86,7 @@ async fn review(server: &Server) -> anyhow::Result<()> {
     let Some(confirmed_ms) = clock.due_step_ms().filter(|_| engine.leading()) else {
         return Ok(());
     };
-    if let Some(shards) = server.live.shards() {
+    if let Some(shards) = server.shards() {
         shards.confirm_wall_time(clock).await?;
     }
 

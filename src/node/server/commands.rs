@@ -1,7 +1,8 @@
 //! Commands about connections, transactions, subscriptions and the server itself.
 //!
 //! Each file's `COMMANDS` gives a function to the commands that the file of the same name in the
-//! engine's `command/server_commands/` declares.
+//! engine's `command/server_commands/` declares. Scripts and Redis replication have such lists in
+//! their own directories.
 
 pub mod acl;
 pub mod client;
@@ -12,14 +13,11 @@ pub(crate) mod commandlog;
 pub mod config;
 pub mod connection;
 pub mod debug;
-pub mod functions;
 pub mod info;
 pub mod latency;
 pub mod memory;
 pub mod migrate;
 pub mod pubsub;
-pub mod replication;
-pub mod scripting;
 mod sentinel;
 pub mod server;
 pub mod slowlog;
@@ -31,9 +29,13 @@ mod tests;
 
 use std::sync::LazyLock;
 
+use pontoon_engine::EngineState;
+use pontoon_engine::command::Args;
 use pontoon_engine::command::table::{self, Spec};
 
-use super::dispatch::Handler;
+use super::dispatch::{Exec, Handler};
+use crate::dispatch::hooks::CommandHooks;
+use crate::{Server, dropin, replicaof, replicas, scripts, shards};
 
 static HANDLERS: LazyLock<Vec<Option<Handler>>> = LazyLock::new(|| {
     table::handlers(&[
@@ -45,19 +47,20 @@ static HANDLERS: LazyLock<Vec<Option<Handler>>> = LazyLock::new(|| {
         config::COMMANDS,
         connection::COMMANDS,
         debug::COMMANDS,
-        functions::COMMANDS,
         info::COMMANDS,
         latency::COMMANDS,
         memory::COMMANDS,
         migrate::COMMANDS,
         pubsub::COMMANDS,
-        replication::COMMANDS,
-        scripting::COMMANDS,
         sentinel::COMMANDS,
         server::COMMANDS,
         slowlog::COMMANDS,
         tracking::COMMANDS,
         transaction::COMMANDS,
+        replicaof::commands::COMMANDS,
+        replicas::commands::COMMANDS,
+        scripts::commands::COMMANDS,
+        scripts::functions::COMMANDS,
     ])
 });
 
@@ -65,4 +68,22 @@ static HANDLERS: LazyLock<Vec<Option<Handler>>> = LazyLock::new(|| {
 /// engine crate.
 pub(crate) fn handler_of(spec: &Spec) -> Option<Handler> {
     HANDLERS[spec.id.index()]
+}
+
+impl CommandHooks for Server {
+    fn handler_for(&self, exec: &Exec<'_>, spec: &Spec, args: Args<'_>) -> Option<Handler> {
+        let usual = handler_of(spec)?;
+        if shards::is_request(exec.session, args) {
+            return Some(shards::serve);
+        }
+
+        let replacement = shards::handler_of(exec, spec, args);
+        replacement
+            .or_else(|| dropin::handler_of(self, spec))
+            .or(Some(usual))
+    }
+
+    fn awaits_revocations(&self, core: &EngineState, args: Args<'_>, starts: bool) -> bool {
+        config::revocations::is_pending(core, args, starts)
+    }
 }

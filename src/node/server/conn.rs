@@ -36,17 +36,17 @@ use pontoon_keyspace::types::Seed;
 use pontoon_net::transport::Stream;
 use pontoon_resp::{Parser, Proto};
 
-use super::dispatch;
+use super::dispatch::{self, lock_or_retry};
 use super::pending_replies::PendingReplies;
 use super::scripts::worker;
 use super::session::{Multi, ReplyMode};
 use super::{Server, Session, forward, http, staleness};
-use crate::dispatch::steps::{DISMISSED, NONE_READY};
-use crate::dispatch::tally;
+use crate::hooks::ConnectionLoop;
 use crate::limits::REPLY_BACKLOG_MAX;
 use crate::shards::participant;
 use crate::shards::router::Router;
-pub(crate) use buffer_limits::shrink_if_empty;
+use crate::shards::steps::{DISMISSED, NONE_READY};
+use crate::stats::tally;
 use early_replies::EarlyReplies;
 use intake::Intake;
 
@@ -183,19 +183,6 @@ impl BlockedRequest {
     }
 }
 
-/// Locks the engine. If a slow script holds the lock, returns `None` and has the task woken when
-/// the script ends.
-pub(crate) fn lock_or_retry<'a>(
-    server: &'a Server,
-    cx: &Context<'_>,
-) -> Option<pontoon_engine::Guard<'a>> {
-    let core = server.engine.try_lock();
-    if core.is_none() && !server.engine.is_locked_by_script(cx.waker()) {
-        cx.waker().wake_by_ref();
-    }
-    core
-}
-
 /// A blocking request that was put back at the front of the input buffer when its primary stepped
 /// down, so that it runs again at the next primary.
 struct RequeuedRequest {
@@ -213,13 +200,19 @@ impl RequeuedRequest {
     }
 }
 
-impl Conn<forward::Framed> {
-    /// Creates the connection for a session that another node forwards to this one.
-    pub(crate) fn forwarded(stream: Stream, server: Arc<Server>, session: Session) -> Self {
+impl ConnectionLoop for Server {
+    fn run_session<S>(self: Arc<Self>, stream: S, session: Session) -> impl Future<Output = ()>
+    where
+        S: AsyncRead + AsyncWrite + Unpin,
+    {
+        Conn::open(stream, self, session).run()
+    }
+
+    fn run_framed(self: Arc<Self>, stream: Stream, session: Session) -> impl Future<Output = ()> {
         let (stream, state_sender) = forward::Framed::new(stream);
-        let mut conn = Conn::open(stream, server, session);
+        let mut conn = Conn::open(stream, self, session);
         conn.state_sender = Some(state_sender);
-        conn
+        conn.run()
     }
 }
 
@@ -324,7 +317,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
                     if !self.end_router().await || !self.commit_early_replies().await {
                         break;
                     }
-                    if let Some(shards) = server.live.shards() {
+                    if let Some(shards) = server.shards() {
                         Box::pin(shards.flush_messages(&self.session.client)).await;
                     }
                     if !self.reach_primary(need).await {

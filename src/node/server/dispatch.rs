@@ -1,44 +1,40 @@
 //! Dispatch: the checks that every request passes, which `Request::check` lists in Redis's order.
-//! `execute` runs the requests that pass. `shared` is a shorter way for plain reads.
+//! `execute` runs the requests that pass. `shared` is a shorter way for plain reads, and `hooks`
+//! has all that commands and features add to either.
 //!
 //! Invariant: a request that is to be retried, here or at another node, leaves no reply behind.
 
 mod accounting;
 mod context;
 mod execute;
-mod internal;
+pub(crate) mod hooks;
 pub(crate) mod lent_memory;
 pub(crate) mod locks;
-mod member;
-mod parts;
-mod prerequisites;
+pub(crate) mod renames;
 mod repeat;
 mod replies;
 mod result;
 pub(crate) mod search;
 pub(crate) mod shared;
-pub(crate) mod slots;
+pub(crate) mod sleep;
 mod standby;
-pub(crate) mod steps;
-pub(crate) mod tally;
 pub(crate) mod tiering;
 mod tokens;
 
 use std::sync::atomic::Ordering::Relaxed;
+use std::task::Context;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 
 pub(crate) use accounting::FURTHER_PART;
 pub use context::{Exec, Handler};
-pub use execute::{count_unblocked, execute, wall_us};
+pub use execute::{count_unblocked, execute};
 pub(crate) use execute::{log_if_slow, record, record_failure};
-pub(crate) use internal::Internal;
 pub(crate) use repeat::LastCommand;
-pub(crate) use replies::exec_abort;
+pub(crate) use replies::{STRAYED, count_errors, exec_abort};
 pub use replies::{refuse, suppress_reply};
-pub use result::{Abort, Blocked, Delay, DispatchResult};
-pub use slots::CROSS_SLOT;
+pub use result::{Abort, Delay, DispatchResult, ProcedureKind};
 
 use pontoon_common::disk_space::Space;
 use pontoon_common::limits::QUEUED_BYTES_MAX;
@@ -50,9 +46,10 @@ use pontoon_engine::command::{Args, CommandError};
 use pontoon_engine::{EngineState, Role, region};
 use pontoon_resp::{Proto, ReplyBuffer, number};
 
+use self::hooks::{DropinHooks, ReplicaofHooks, ScriptHooks, ShardHooks};
+use self::renames::Meaning;
 use super::session::{Attempts, Multi};
-use super::{Server, Session, authorize, commands, dropin, replicaof, scripts, shards};
-use crate::dropin::renames::{self, Meaning};
+use super::{Server, Session, authorize};
 use crate::limits::QUEUED_COMMANDS_MAX;
 
 /// The error of a write while the disk is full.
@@ -123,7 +120,7 @@ pub(crate) fn run_in_turn(
         session.buffers.args = 0;
 
         let errors = out.error_count() - errors;
-        replies::count_errors(server, session, errors);
+        count_errors(server, session, errors);
         replies::apply_reply_mode(session, out, from, errors > 0);
     }
     if !session.tracking.evicted_keys.is_empty() {
@@ -145,7 +142,7 @@ fn update_attempts(session: &mut Session, result: &DispatchResult) {
     }
     session.attempts.is_repeated = true;
     session.attempts.commands.restart();
-    session.attempts.scripts = 0;
+    session.attempts.scripts_run = 0;
     session.execution.errors_counted = 0;
 }
 
@@ -161,13 +158,13 @@ fn update_caching(session: &mut Session, args: Args<'_>, result: &DispatchResult
 }
 
 pub(crate) const NO_AUTH: CommandError = CommandError::new("NOAUTH Authentication required.");
-const NOT_IN_MULTI: CommandError =
+pub(crate) const NOT_IN_MULTI: CommandError =
     CommandError::new("ERR Command not allowed inside a transaction");
 const NO_REPLICAS: CommandError =
     CommandError::new("NOREPLICAS Not enough good replicas to write.");
 /// The error for a data command from a replica or a monitor.
 const STREAM_ONLY: CommandError = CommandError::new("ERR Replica can't interact with the keyspace");
-const REPLIED: DispatchResult = DispatchResult::Replied {
+pub(crate) const REPLIED: DispatchResult = DispatchResult::Replied {
     wait: 0,
     requires_commit: false,
     is_out_of_memory: false,
@@ -184,7 +181,7 @@ fn effective_flags(
 ) -> Flags {
     match &session.multi {
         Some(multi) if spec.control == Control::Exec => spec.flags.union(multi.flags),
-        _ if spec.has(Flags::NO_MANDATORY_KEYS) => scripts::flags_of(server, core, spec, args),
+        _ if spec.has(Flags::NO_MANDATORY_KEYS) => server.script_flags(core, spec, args),
         _ => spec.flags,
     }
 }
@@ -202,8 +199,8 @@ fn check_and_execute(
     let repeated = last.repeated_by(core, args);
     let spec = if let Some(spec) = repeated {
         spec
-    } else if let Some(internal) = Internal::of(session, args) {
-        return internal.serve(server, core, session, args, out);
+    } else if let Some(result) = server.serve_internal(core, session, args, out) {
+        return result;
     } else {
         match table::resolve(args) {
             Ok(spec) => spec,
@@ -250,17 +247,17 @@ fn check_and_execute(
 }
 
 /// A request for a known command, with the state that it is checked against.
-struct Request<'a> {
-    server: &'a Server,
-    core: &'a mut EngineState,
-    session: &'a mut Session,
-    spec: &'static Spec,
-    args: Args<'a>,
-    proto: Proto,
+pub(crate) struct Request<'a> {
+    pub server: &'a Server,
+    pub core: &'a mut EngineState,
+    pub session: &'a mut Session,
+    pub spec: &'static Spec,
+    pub args: Args<'a>,
+    pub proto: Proto,
 }
 
 /// What to do with a request that has passed all checks.
-enum Action {
+pub(crate) enum Action {
     Execute,
     /// Execute it at a standby region, where it must see some intents that are not applied yet.
     Preview,
@@ -269,7 +266,7 @@ enum Action {
 }
 
 /// Why a request does not run now.
-enum Stop {
+pub(crate) enum Stop {
     Refuse(CommandError),
     /// The connection tries the request again, later or at another node.
     Retry(DispatchResult),
@@ -282,12 +279,12 @@ impl From<CommandError> for Stop {
 }
 
 #[inline]
-fn refuse_with(error: Option<CommandError>) -> Result<(), Stop> {
+pub(crate) fn refuse_with(error: Option<CommandError>) -> Result<(), Stop> {
     error.map_or(Ok(()), |error| Err(error.into()))
 }
 
 #[inline]
-fn postpone(cause: Delay, until: Option<Instant>) -> Result<(), Stop> {
+pub(crate) fn postpone(cause: Delay, until: Option<Instant>) -> Result<(), Stop> {
     until.map_or(Ok(()), |until| {
         Err(Stop::Retry(DispatchResult::Postponed { until, cause }))
     })
@@ -298,7 +295,7 @@ impl Request<'_> {
     ///
     /// A check that depends on the arguments or the data belongs in `repeat` too. One that can
     /// stop a plain read belongs in `shared` too.
-    fn check(&mut self) -> Result<Action, Stop> {
+    pub(crate) fn check(&mut self) -> Result<Action, Stop> {
         let Request {
             server, spec, args, ..
         } = *self;
@@ -308,7 +305,7 @@ impl Request<'_> {
         let queues = self.session.multi.is_some() && !spec.has_property(Properties::NEVER_QUEUED);
         // The client's node has already admitted the command. EXEC checks what has changed since.
         if queues && self.session.client.is_routed() && self.core.is_primary() {
-            self.check_slot_is_served()?;
+            server.check_slots(self)?;
             return Ok(Action::Queue(effective_flags(
                 server,
                 self.core,
@@ -321,16 +318,14 @@ impl Request<'_> {
         // A standby leaves the ACL check of forwarded requests to the primary, which has the latest
         // rules.
         let is_primary = self.core.is_primary();
-        if dropin::is_member(server) {
-            self.route_at_member(is_primary, queues)?;
-        }
+        server.route_in_group(self, is_primary, queues)?;
         if is_primary {
             self.check_acl()?;
         } else {
             self.check_loaded()?;
         }
-        if self.has_slot_rules() {
-            self.check_slot_is_served()?;
+        if server.has_slot_rules(self) {
+            server.check_slots(self)?;
         }
         if !is_primary {
             self.route_at_standby()?;
@@ -339,50 +334,24 @@ impl Request<'_> {
 
         let flags = effective_flags(server, self.core, self.session, spec, args);
         self.check_admission(flags, queues)?;
-        if let Some(shards) = server.live.shards() {
-            self.check_other_shards(shards, queues)?;
-            self.await_export(flags, queues)?;
-        }
+        server.check_other_shards(self, flags, queues)?;
         self.await_token(queues)?;
         if queues {
             return Ok(Action::Queue(flags));
         }
         self.await_documents()?;
 
-        let sleep_end = commands::debug::start_or_continue_sleep(server, self.session, spec, args);
+        let sleep_end = sleep::start_or_continue_sleep(server, self.session, spec, args);
         postpone(Delay::DebugSleep, sleep_end)?;
         self.await_indexes(flags)?;
-        self.await_redirect_target()?;
+        server.await_redirect_target(self)?;
         self.await_cold_values(flags)?;
         self.await_locks()
     }
 
-    /// Stops a plain client's request that concerns the other shards, whatever its keys are.
-    #[inline]
-    fn check_other_shards(&self, shards: &shards::Shards, queues: bool) -> Result<(), Stop> {
-        let Request {
-            server, spec, args, ..
-        } = *self;
-
-        // Clients detect a runaway script with PING. Their data on other shards stays available.
-        if spec.has_property(Properties::HEALTH_CHECK)
-            && !queues
-            && shards::gather::sees_service(server, self.core, self.session)
-        {
-            refuse_with(shards.activity.busy_error())?;
-        }
-
-        let is_direct = !queues && !self.session.client.is_routed();
-        if is_direct && shards::gather::applies(server, self.core, self.session, spec, args) {
-            let result = DispatchResult::NeedsProcedure(shards::gather::start);
-            return Err(Stop::Retry(result));
-        }
-        Ok(())
-    }
-
     /// Checks that the state of the node and of the connection admits a request with these flags.
     #[inline]
-    fn check_admission(&mut self, flags: Flags, queues: bool) -> Result<(), Stop> {
+    pub(crate) fn check_admission(&mut self, flags: Flags, queues: bool) -> Result<(), Stop> {
         postpone(Delay::DebugSleep, self.server.live.sleep_deadline())?;
         if lent_memory::is_awaited(&mut self.session.attempts) {
             return Err(Stop::Retry(lent_memory::postponed()));
@@ -445,7 +414,7 @@ impl Request<'_> {
         let mut fits = !is_primary || self.core.make_room();
         if !fits
             && (grows || self.spec.has(Flags::NO_MANDATORY_KEYS))
-            && shards::free_hidden_keys(self.server, self.core)
+            && self.server.free_hidden_keys(self.core)
         {
             return postpone(Delay::Memory, Some(Instant::now() + MEMORY_RETRY_INTERVAL));
         }
@@ -473,20 +442,20 @@ impl Request<'_> {
         let space = self.disk_space();
         self.await_disk_space(space, flags)?;
         refuse_with(check_disk_space(space, flags))?;
-        refuse_with(dropin::check_files(self.server, self.spec, flags))?;
+        refuse_with(self.server.check_files(self.spec, flags))?;
         refuse_with(check_min_replicas(self.server, self.core, flags))?;
 
         let missing_flags = match &self.session.multi {
             Some(multi) if self.spec.control == Control::Exec => multi.lacks,
             _ => flags.missing(),
         };
-        let error = replicaof::refusal(self.server, self.core, self.spec, flags, missing_flags);
-        refuse_with(error)
+        let Request { server, spec, .. } = *self;
+        refuse_with(server.check_follower(self.core, spec, flags, missing_flags))
     }
 
     /// Refuses ordinary commands from a RESP2 client that has subscriptions.
     #[inline]
-    fn check_subscriber(&self) -> Result<(), Stop> {
+    pub(crate) fn check_subscriber(&self) -> Result<(), Stop> {
         if self.session.subscriptions.count() > 0
             && self.proto == Proto::Resp2
             && !self.spec.changes_subscriptions()
@@ -503,7 +472,7 @@ impl Request<'_> {
 
     /// Refuses data commands from a replica or a monitor.
     #[inline]
-    fn check_stream_client(&self, flags: Flags) -> Result<(), Stop> {
+    pub(crate) fn check_stream_client(&self, flags: Flags) -> Result<(), Stop> {
         let data_flags = Flags::READONLY
             .union(Flags::WRITE)
             .union(Flags::MAY_REPLICATE);
@@ -583,8 +552,8 @@ fn queue(
         Some(CommandError::new(
             "ERR the transaction is too large; send fewer or smaller commands between MULTI and EXEC",
         ))
-    } else if crate::replicaof::own_group::aborts_transaction(server, spec, args) {
-        Some(crate::replicaof::own_group::IS_OWN_MEMBER)
+    } else if let Some(error) = server.check_queued_replicaof(spec, args) {
+        Some(error)
     } else {
         // EXEC copies the queue twice: into the keyspace and into the log entry.
         let checks_budget = memory::crosses_step(before, multi.bytes);
@@ -625,10 +594,8 @@ pub fn check_restricted(
     if session.login.is_admin || !is_restricted(server, spec) {
         return None;
     }
-    if let Some(process) = dropin::process_of(server)
-        && server.live.restricted.contains(spec)
-    {
-        return dropin::refusal(process, session, spec, args);
+    if server.is_dropin() && server.live.restricted.contains(spec) {
+        return server.restricted_error(session, spec, args);
     }
 
     session.last_command = spec.full_name;
@@ -671,4 +638,17 @@ pub fn is_restricted(server: &Server, spec: &Spec) -> bool {
 pub fn begin_transaction(session: &mut Session) {
     session.multi = Some(Multi::default());
     session.execution.queue_error = None;
+}
+
+/// Locks the engine. If a slow script holds the lock, returns `None` and has the task woken when
+/// the script ends.
+pub(crate) fn lock_or_retry<'a>(
+    server: &'a Server,
+    cx: &Context<'_>,
+) -> Option<pontoon_engine::Guard<'a>> {
+    let core = server.engine.try_lock();
+    if core.is_none() && !server.engine.is_locked_by_script(cx.waker()) {
+        cx.waker().wake_by_ref();
+    }
+    core
 }

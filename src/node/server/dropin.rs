@@ -7,22 +7,20 @@
 //! Invariant: without a `Process`, nothing here changes what a server does.
 
 mod commands;
+mod hooks;
 pub(crate) mod local;
 pub(crate) mod messages;
-pub(crate) mod renames;
+mod routing;
 mod saves;
 pub(crate) mod waiting;
 
 use std::collections::BTreeMap;
-use std::net::{IpAddr, SocketAddr};
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
 use parking_lot::Mutex;
 use tokio::sync::{Notify, mpsc};
-
-use pontoon_engine::command::table::Spec;
-use pontoon_engine::command::{Args, CommandError};
 
 pub use self::commands::{Action, Request};
 pub(crate) use self::commands::{
@@ -31,18 +29,16 @@ pub(crate) use self::commands::{
 };
 pub use self::local::{Local, Rewrite, Running, TlsFiles, local_of};
 pub use self::messages::{Question, ask_member};
-pub use self::renames::Renames;
 pub use self::saves::{History, Job, Saves, disconnect_clients};
-pub(crate) use self::saves::{
-    apply_settings, check_appendonly, check_files, note_flush, save_full_sync,
-};
+pub(crate) use self::saves::{apply_settings, check_appendonly, check_files, save_full_sync};
 pub use self::waiting::{start_waiting, stop_waiting};
+use crate::Server;
 pub use crate::commands::config::dropin::{
     Configuration, Stamp, apply_configuration, canonical_name, normalize, parameter_names,
     replace_users, stored_configuration, stored_entry, stored_settings, stored_stamp, write_stamp,
 };
-pub use crate::commands::config::store_entry;
 pub use crate::commands::config::tls_files::read_authorities;
+pub use crate::dispatch::renames::Renames;
 pub use crate::replicaof::file_load::{FileLoader, Replayed, load, reload};
 pub use crate::replicaof::is_partial_copy as has_partial_copy;
 pub use crate::replicas::save::{
@@ -50,17 +46,13 @@ pub use crate::replicas::save::{
     write_checkpoint, write_memory,
 };
 pub use crate::replicas::{wait_for_replicas, wait_for_replicas_at_shutdown};
-use crate::{Server, Session};
+pub use crate::runtime_config::store_entry;
 
 /// The reply to a client that protected mode refuses. Its start is that of Redis's reply.
 pub(crate) const DENIED: &[u8] = b"-DENIED Redis is running in protected mode because protected \
     mode is enabled and no password is set for the default user. In this mode connections are \
     only accepted from the loopback interface. To admit other hosts, set a password with \
     requirepass, or set protected-mode to no if the network is trusted.\r\n";
-
-const DEBUG_DISABLED: CommandError = CommandError::new(
-    "ERR DEBUG command not allowed. If the enable-debug-command option is set to \"local\", you can run it from a local connection, otherwise you need to set this option in the configuration file, and then restart the server.",
-);
 
 /// The state of the process that commands read.
 pub struct Process {
@@ -92,11 +84,11 @@ pub struct Process {
 /// Makes `server` a drop-in server. Call it before a client connects.
 pub fn install(server: &Server, process: Arc<Process>, maxclients: usize) {
     server.live.maxclients.store(maxclients, Relaxed);
-    let _ = server.live.process.set(process);
+    let _ = server.process.set(process);
 }
 
 pub(crate) fn process_of(server: &Server) -> Option<&Process> {
-    server.live.process.get().map(|process| &**process)
+    server.process.get().map(|process| &**process)
 }
 
 /// Whether this is a drop-in server with a group.
@@ -116,23 +108,6 @@ pub(crate) fn is_protected_from(server: &Server, ip: IpAddr) -> bool {
     process_of(server).is_some_and(|process| process.is_protected.load(Relaxed))
         && server.users.load().open()
         && !ip.to_canonical().is_loopback()
-}
-
-/// Returns Redis's error for a restricted command, or `None` if this client may run it anyway.
-pub(crate) fn refusal(
-    process: &Process,
-    session: &Session,
-    spec: &Spec,
-    args: Args<'_>,
-) -> Option<CommandError> {
-    if !process.explains_debug || !commands::is_debug(spec) {
-        return Some(renames::unknown_command(args));
-    }
-
-    // Only the address of a Unix socket's client is not an IP address.
-    let address = session.client.addr.parse::<SocketAddr>().ok();
-    let is_local = address.is_none_or(|address| address.ip().to_canonical().is_loopback());
-    (!process.allows_local_debug || !is_local).then_some(DEBUG_DISABLED)
 }
 
 /// Returns the value of a field of INFO that describes the process or its saves.

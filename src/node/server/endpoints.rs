@@ -8,7 +8,6 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use crate::Server;
 use crate::clients::Client;
-use crate::commands::cluster::split;
 use crate::dispatch::Exec;
 
 /// The addresses of the endpoints as `host:port`. An unknown one is empty.
@@ -19,15 +18,19 @@ pub struct Endpoints {
 }
 
 impl Endpoints {
+    fn own(server: &Server) -> &Endpoints {
+        server.endpoints.get_or_init(Endpoints::default)
+    }
+
     /// The endpoints that a client knows. A guest has connected to those of shard 0.
     pub(crate) fn known_to(server: &Server, is_guest: bool) -> Cow<'_, Endpoints> {
-        let shards = server.live.shards().filter(|_| is_guest);
+        let shards = server.shards().filter(|_| is_guest);
         match shards.and_then(|shards| shards.directory().shards.first().cloned()) {
             Some(first) => Cow::Owned(Endpoints {
                 service: first.endpoint,
                 replica: first.replica_endpoint.unwrap_or_default(),
             }),
-            None => Cow::Borrowed(server.live.endpoints()),
+            None => Cow::Borrowed(Endpoints::own(server)),
         }
     }
 
@@ -66,7 +69,7 @@ impl Endpoints {
 
 /// Sets a server's endpoints, before it accepts clients. Only the first call has an effect.
 pub fn set(server: &Server, endpoints: Endpoints) {
-    let _ = server.live.endpoints.set(endpoints);
+    let _ = server.endpoints.set(endpoints);
 }
 
 /// Whether a client's session starts as if it had sent READONLY, which Sentinel clients never do.
@@ -78,10 +81,22 @@ pub(crate) fn starts_readonly(server: &Server, client: &Client) -> bool {
 /// cluster driver needs each node's own role, so this is `None` in redirect mode, unless Sentinel
 /// clients verify the endpoint's role.
 pub(crate) fn primary_of_replica_client<'a>(exec: &Exec<'a>) -> Option<&'a str> {
-    let live = &exec.server.live;
-    let reports_own_role = live.standbys_redirect() && !live.acts_as_sentinel();
+    let server = exec.server;
+    let reports_own_role = server.standbys_redirect() && !server.live.acts_as_sentinel();
     let is_replica = exec.session.client.uses_replica_endpoint.load(Relaxed) && !reports_own_role;
-    is_replica.then(|| live.endpoints().service.as_str())
+    is_replica.then(|| Endpoints::own(server).service.as_str())
+}
+
+/// Splits an announced address into host and port. An IPv6 host is returned without brackets, as
+/// Redis writes it.
+pub fn split(announced: &str) -> (&str, i64) {
+    match announced.rsplit_once(':') {
+        Some((host, port)) => (
+            host.trim_start_matches('[').trim_end_matches(']'),
+            port.parse().unwrap_or(0),
+        ),
+        None => (announced, 0),
+    }
 }
 
 #[cfg(test)]

@@ -9,7 +9,7 @@ use pontoon_common::background;
 use pontoon_engine::command::acl::Users;
 use pontoon_engine::command::batch::Event;
 
-use crate::dispatch::wall_us;
+use crate::stats::wall_us;
 use crate::{Server, commands};
 
 /// Maximum time that delivering committed events may block the async runtime's thread. If it takes
@@ -82,7 +82,7 @@ impl Server {
                 self.hub.deliver_event(event);
             }
             event => {
-                if let Some(shards) = self.live.shards() {
+                if let Some(shards) = self.shards() {
                     shards.relay(self, &event);
                 }
                 self.hub.deliver_event(event);

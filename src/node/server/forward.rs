@@ -15,8 +15,6 @@ mod retry;
 mod tests;
 
 use std::collections::BTreeSet;
-use std::future::Future;
-use std::pin::Pin;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -30,11 +28,11 @@ use pontoon_net::transport::Stream;
 use pontoon_resp::Proto;
 
 use super::clients::{Client, node_of, shard_of};
-use super::conn::Conn;
 use super::pubsub::Kind;
 use super::session::{Multi, ReplyMode};
 use super::{Server, Session, invalidation, presence};
 use crate::durability::Choice;
+use crate::hooks::{ConnectionLoop, ShardMembership};
 use crate::limits::{PRIMARY_CONNECT_TIMEOUT, PRIMARY_WAIT_SECONDS_MAX};
 use crate::logins::tokens::Validity;
 
@@ -47,17 +45,6 @@ pub(crate) use links::serve_channels;
 pub(crate) use retry::{all_requests, starts_with_blocking};
 
 pub(crate) const NO_PRIMARY: &str = "CLUSTERDOWN no primary is known at this moment: try again";
-
-/// The server's access to other nodes.
-pub trait Dial: Send + Sync {
-    /// Connects to a node.
-    fn dial(&self, node: u64)
-    -> Pin<Box<dyn Future<Output = std::io::Result<Stream>> + Send + '_>>;
-
-    /// Requests a read index from the primary, and waits until this node has applied it. A read is
-    /// linearizable after that.
-    fn read_index(&self) -> Pin<Box<dyn Future<Output = Result<u64, String>> + Send + '_>>;
-}
 
 /// Where the primary is.
 pub enum Primary {
@@ -446,10 +433,7 @@ async fn refuse(mut stream: Stream, framed: bool, reply: &[u8]) {
 /// Serves an admin session, which is authenticated by certificate. It runs as the user `default`
 /// and may use restricted commands.
 pub async fn serve_admin(server: Arc<Server>, stream: Stream, addr: std::net::SocketAddr) {
-    let of_shards = server
-        .live
-        .shards()
-        .map_or(0, |shards| shards.sessions_max());
+    let of_shards = server.shards().map_or(0, |shards| shards.sessions_max());
     let Some(client) = server.clients.add_admin(addr.to_string(), of_shards) else {
         return tracing::warn!(%addr, "admin connection refused: too many admin connections");
     };
@@ -457,7 +441,7 @@ pub async fn serve_admin(server: Arc<Server>, stream: Stream, addr: std::net::So
     let mut session = Session::new(client);
     session.login.authenticated = true;
     session.login.is_admin = true;
-    Conn::open(stream, server, session).run().await;
+    server.run_session(stream, session).await;
 }
 
 /// Serves a connection on which another node forwards one session, or a link with many.
@@ -517,7 +501,7 @@ async fn serve_session(
     };
     let Some(client) = admitted else {
         server.counters.rejected.fetch_add(1, Relaxed);
-        return refuse(stream, preamble.framed, super::listener::MAX_CLIENTS_ERROR).await;
+        return refuse(stream, preamble.framed, crate::clients::MAX_CLIENTS_ERROR).await;
     };
 
     // Check the allow-list again, because the forwarding node's copy may be out of date. Do so
@@ -535,7 +519,7 @@ async fn serve_session(
         client.routed_for.store(preamble.id, Relaxed);
     } else {
         // No heartbeats come from the node of another shard, whose id may be that of a member.
-        let own_shard = server.live.shards().map_or(0, |shards| shards.number);
+        let own_shard = server.shard_number();
         let is_of_group = shard_of(preamble.id) == own_shard;
         let node = if is_of_group { node_of(preamble.id) } else { 0 };
         let _ = client.lease.node.set(node);
@@ -547,11 +531,9 @@ async fn serve_session(
     let framed = preamble.framed;
     session.restore(&server, preamble).await;
     if framed {
-        Conn::<Framed>::forwarded(stream, server, session)
-            .run()
-            .await;
+        server.run_framed(stream, session).await;
     } else {
-        Conn::open(stream, server, session).run().await
+        server.run_session(stream, session).await
     }
 }
 

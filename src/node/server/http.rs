@@ -92,10 +92,9 @@ impl State {
 
 /// Lets the HTTP clients of a stopping node finish their requests and leave.
 pub async fn drain(server: &Server) {
-    server.clients.http.enter(Phase::Draining, IDLE_GRACE).await;
+    server.http_clients.enter(Phase::Draining, IDLE_GRACE).await;
     server
-        .clients
-        .http
+        .http_clients
         .enter(Phase::Closing, REQUEST_GRACE)
         .await;
 }
@@ -103,8 +102,7 @@ pub async fn drain(server: &Server) {
 /// Answers the remaining requests with an error. The process may exit afterwards.
 pub async fn stop(server: &Server) {
     server
-        .clients
-        .http
+        .http_clients
         .enter(Phase::Stopped, CLOSE_TIMEOUT)
         .await;
 }

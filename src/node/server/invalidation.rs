@@ -15,8 +15,8 @@ use pontoon_resp::{Proto, ReplyBuffer};
 
 use super::clients::footprint::indexed_bytes;
 use super::clients::{Client, shard_of};
-use super::shards::Shards;
 use super::{Server, Session};
+use crate::hooks::ShardMembership;
 
 /// The channel on which RESP2 clients receive invalidations.
 pub const CHANNEL: &[u8] = b"__redis__:invalidate";
@@ -152,9 +152,7 @@ impl Server {
             }
         } else if let Some(target) = self.redirect_target(redirect) {
             message.redirect_to(&target);
-        } else if let Some(shards) = self.shards_for_target(redirect) {
-            shards.redirect(client.id, redirect, message.resp3.clone());
-        } else {
+        } else if !self.redirect_to_shard(client.id, redirect, &message.resp3) {
             report_broken_redirect(client, redirect);
         }
     }
@@ -162,7 +160,7 @@ impl Server {
     /// Every shard reports a FLUSHALL, but a client that has read nothing since needs only the
     /// first report. With BCAST, it may have read on another connection.
     fn is_repeated_flush(&self, client: &Client) -> bool {
-        self.live.shards().is_some()
+        self.has_shards()
             && !client.about.lock().broadcast
             && client.has_empty_cache.swap(true, Relaxed)
     }
@@ -172,15 +170,6 @@ impl Server {
         self.clients
             .get(id)
             .filter(|client| !client.about.lock().relayed && !client.is_routed())
-    }
-
-    /// Returns the shards, if invalidations for the client with this `id` go to another one.
-    pub(crate) fn shards_for_target(&self, id: u64) -> Option<&Arc<Shards>> {
-        let shards = self
-            .live
-            .shards()
-            .filter(|_| id != 0 && !self.live.redirects());
-        shards.filter(|shards| shards.is_elsewhere(id))
     }
 }
 

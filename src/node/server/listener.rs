@@ -1,6 +1,7 @@
 //! Accepting clients: TLS handshakes and admission, on the threads that then serve the connections.
 
 pub mod loading;
+mod shard_sessions;
 mod unix;
 
 use std::net::SocketAddr;
@@ -29,21 +30,20 @@ use pontoon_net::tls::proxy;
 use pontoon_net::transport::Relayed;
 use pontoon_net::transport::{Stream, rehome};
 
+pub use self::shard_sessions::shard_receiver;
 use super::conn::Conn;
 use super::forward;
 use super::handoff::GatewayPermit;
 use super::{ClusterView, Server, Session};
+use crate::clients::MAX_CLIENTS_ERROR;
 use crate::clients::footprint::CONNECTION_BYTES;
-use crate::dispatch::tally;
 use crate::endpoints::Endpoints;
 use crate::limits::HANDSHAKES_MAX;
 use crate::logins::certificates::{self, Handshake, Policy};
 use crate::shards::guests;
+use crate::stats::tally;
 use crate::{dropin, http, memory_guard};
 pub use unix::accept_unix;
-
-/// The reply to a client that exceeds maxclients.
-pub const MAX_CLIENTS_ERROR: &[u8] = b"-ERR max number of clients reached\r\n";
 
 /// How long a refused client has to read the reason.
 const REFUSAL_TIMEOUT: Duration = Duration::from_secs(1);
@@ -559,7 +559,7 @@ async fn accept_tls(
     let start = LazyConfigAcceptor::new(Default::default(), tcp).await?;
     let protocols = start.client_hello().alpn();
     if protocols.is_some_and(|names| names.eq([region_link::ALPN])) {
-        if let Some(receive) = server.live.region.receiver.get() {
+        if let Some(receive) = server.region.receiver.get() {
             receive(start, Box::pin(server.clone().until_disallowed(addr.ip())));
         }
         return Ok(None);

@@ -23,11 +23,13 @@ use arc_swap::ArcSwap;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
+use pontoon_engine::command::args::is;
+use pontoon_engine::command::{Args, CommandError};
 use pontoon_login::certificates::Authorities;
 use pontoon_settings::Setting;
 
 use crate::Server;
-use crate::dispatch::wall_us;
+use crate::stats::wall_us;
 pub(crate) use expiry::end_subscriber_grace;
 pub use keys::Fetch;
 pub(crate) use keys::key_errors;
@@ -109,4 +111,32 @@ pub fn spawn_tasks(server: &Arc<Server>, fetch: Fetch) {
 /// The node's own wall clock, as certificates and tokens carry Unix times.
 fn now_s() -> u64 {
     wall_us() / 1_000_000
+}
+
+pub(crate) const TOKEN_IN_MULTI: CommandError =
+    CommandError::new("ERR a token cannot be used inside a transaction; send AUTH before MULTI");
+
+/// Returns the user name and password of a well-formed AUTH or HELLO. If HELLO has several AUTH
+/// options, the last one is used.
+pub fn credentials<'a>(name: &str, args: Args<'a>) -> Option<(&'a [u8], &'a [u8])> {
+    match (name, args) {
+        ("auth", [_, password]) => Some((b"default", password)),
+        ("auth", [_, user, password]) => Some((user, password)),
+        ("hello", _) => {
+            // Walk through the options, because a user or a client name can itself be `auth`.
+            let mut options = args.get(2..)?;
+            let mut found = None;
+            loop {
+                options = match options {
+                    [option, user, password, rest @ ..] if is(option, "auth") => {
+                        found = Some((*user, *password));
+                        rest
+                    }
+                    [option, _, rest @ ..] if is(option, "setname") => rest,
+                    _ => return found,
+                };
+            }
+        }
+        _ => None,
+    }
 }

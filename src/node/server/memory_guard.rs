@@ -55,7 +55,7 @@ pub(crate) fn client_limit(server: &Server) -> usize {
 
 /// Returns `maxclients` minus the plain clients of the other shards.
 pub(crate) fn share_of_maxclients(server: &Server) -> usize {
-    let shards = server.live.shards();
+    let shards = server.shards();
     let elsewhere = shards.map_or(0, |shards| shards.activity.clients());
     server
         .live

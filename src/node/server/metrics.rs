@@ -34,7 +34,7 @@ use pontoon_keyspace::evict::{self, Estimate};
 use pontoon_keyspace::shard::visible_keys;
 use pontoon_net::{http, tls};
 
-use super::{RaftStats, Server, dispatch};
+use super::{RaftStats, Server, stats};
 use crate::limits::METRICS_CONNECTIONS_MAX;
 
 /// The upper bounds of the histogram buckets in microseconds, from 50 µs to 5 s.
@@ -624,7 +624,7 @@ fn key_locks(out: &mut Families<'_>, statistics: &transactions::Statistics) -> f
 }
 
 fn certificates(out: &mut Families<'_>, server: &Server) -> fmt::Result {
-    let now_s = (dispatch::wall_us() / 1_000_000).cast_signed();
+    let now_s = (stats::wall_us() / 1_000_000).cast_signed();
     let files = || server.options.certificates.iter();
     out.gauges(
         "pontoon_certificate_ends_seconds",
@@ -668,14 +668,14 @@ fn clients(out: &mut Families<'_>, server: &Server) -> fmt::Result {
         crate::memory_guard::share_of_maxclients(server) as u64,
     )?;
 
-    let shards = server.live.shards.get();
+    let shards = server.sharding.get();
     out.counter(
         "pontoon_shard_crossing_requests_total",
         "Requests of this node's clients that were atomic across shards.",
         shards.map_or(0, |shards| shards.coordinator.crossing.load(Relaxed)),
     )?;
 
-    crate::dispatch::tally::publish_all(server);
+    crate::stats::tally::publish_all(server);
     let counters = &server.counters;
     for (name, help, value) in [
         (
@@ -711,17 +711,17 @@ fn clients(out: &mut Families<'_>, server: &Server) -> fmt::Result {
         (
             "pontoon_http_requests_total",
             "HTTP requests received.",
-            &server.clients.http.requests,
+            &server.http_clients.requests,
         ),
         (
             "pontoon_http_refusals_total",
             "HTTP requests refused before any command ran.",
-            &server.clients.http.refusals,
+            &server.http_clients.refusals,
         ),
         (
             "pontoon_http_unknown_outcomes_total",
             "HTTP requests that failed and may have taken effect.",
-            &server.clients.http.unknown_outcomes,
+            &server.http_clients.unknown_outcomes,
         ),
     ] {
         out.counter(name, help, value.load(Relaxed))?;

@@ -20,8 +20,8 @@ use pontoon_engine::command::table;
 
 use self::relay::Relay;
 use super::clients::Client;
-use crate::dispatch::wall_us;
 use crate::limits::MONITORS_MAX;
+use crate::stats::wall_us;
 
 /// The bytes that are held for one monitor. Beyond that, lines are passed on without waiting.
 const HELD_BYTES_MAX: usize = 256 * 1024;

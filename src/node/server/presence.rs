@@ -76,17 +76,6 @@ impl Presence {
     }
 }
 
-/// The state of a session that another node forwards here.
-#[derive(Default)]
-pub(crate) struct Lease {
-    /// The id of that node, or 0 if it belongs to another shard.
-    pub node: std::sync::OnceLock<u64>,
-    /// For a routed session or a shard session, the shard and the id of the node that opened it.
-    pub router: std::sync::OnceLock<(u16, u64)>,
-    /// That node is silent, so the session's blocked command must be withdrawn.
-    pub has_lapsed: AtomicBool,
-}
-
 /// Follows the contact for as long as the server exists.
 pub async fn watch(server: Weak<Server>, contact: Box<dyn Contact>) {
     if let Some(server) = server.upgrade() {
@@ -169,7 +158,7 @@ fn expire_leases(server: &Server, contact: &dyn Contact, leading_for: Duration) 
 }
 
 fn expire_routed_leases(server: &Server, lease: Duration) {
-    let Some(shards) = server.live.shards() else {
+    let Some(shards) = server.shards() else {
         return;
     };
     let mut silent = shards.silent_routers(lease);

@@ -20,6 +20,7 @@ use pontoon_resp::glob;
 use pontoon_resp::{Proto, ReplyBuffer};
 
 use self::census::Census;
+pub(crate) use self::census::CountFeed;
 use self::ordering::Order;
 use super::clients::Client;
 

@@ -4,7 +4,7 @@
 //!
 //! Invariant: nothing here changes the data, which must stay equal to the source's.
 
-pub(crate) mod delivery;
+mod delivery;
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
@@ -55,19 +55,19 @@ pub(crate) struct RegionState {
 
 /// Sets who gets the connections from the other region, and those from this service's shards.
 pub fn set_receivers(server: &Server, of_region: Receiver, of_shards: ShardReceiver) {
-    let _ = server.live.region.runtime.set(Handle::current());
-    let _ = server.live.region.receiver.set(of_region);
-    let _ = server.live.region.shard_receiver.set(of_shards);
+    let _ = server.region.runtime.set(Handle::current());
+    let _ = server.region.receiver.set(of_region);
+    let _ = server.region.shard_receiver.set(of_shards);
 }
 
 /// The number of this node's shard. A service without shards counts as shard 0.
 pub fn shard_number(server: &Server) -> u16 {
-    server.live.shards.get().map_or(0, |shards| shards.number)
+    server.sharding.get().map_or(0, |shards| shards.number)
 }
 
 /// The number of shards in this node's directory.
 pub fn listed_shards(server: &Server) -> u16 {
-    server.live.shards().map_or(1, |shards| shards.listed())
+    server.shards().map_or(1, |shards| shards.listed())
 }
 
 /// Connects to the primary of shard `number`.
@@ -75,13 +75,13 @@ pub fn listed_shards(server: &Server) -> u16 {
 /// # Errors
 /// Fails if that shard is unknown, or has no primary.
 pub async fn connect_to_shard(server: &Server, number: u16) -> anyhow::Result<Stream> {
-    let shards = server.live.shards().context("the service has no shards")?;
+    let shards = server.shards().context("the service has no shards")?;
     shards.open_region_stream(number).await
 }
 
 /// Makes the shard notice that the link has changed its role or its slot map.
 pub fn notify_shard(server: &Server) {
-    if let Some(shards) = server.live.shards.get() {
+    if let Some(shards) = server.sharding.get() {
         shards.notify();
     }
 }
@@ -92,12 +92,12 @@ pub(crate) fn find_script(server: &Server, core: &EngineState, sha: &[u8]) -> Op
     if stored.is_some() || !region::is_standby(core) {
         return stored;
     }
-    server.live.region.scripts.lock().get(sha).cloned()
+    server.region.scripts.lock().get(sha).cloned()
 }
 
 /// Keeps a script on this node alone.
 pub(crate) fn keep_script(server: &Server, sha: &str, body: &[u8]) {
-    let mut scripts = server.live.region.scripts.lock();
+    let mut scripts = server.region.scripts.lock();
     if body.len() > SCRIPTS_BYTES_MAX || scripts.contains_key(sha.as_bytes()) {
         return;
     }

@@ -10,6 +10,7 @@
 //! source changes its data: client writes are refused, and keys are neither expired nor evicted
 //! locally. Clients never see the data of an unfinished full sync.
 
+pub(crate) mod commands;
 pub(crate) mod file_load;
 mod follower;
 mod full_sync;
@@ -29,13 +30,14 @@ use parking_lot::Mutex;
 use tokio::sync::{Semaphore, watch};
 
 use pontoon_engine::command::table::{Flags, Properties, Spec};
-use pontoon_engine::command::{CommandError, Ctx};
+use pontoon_engine::command::{Args, CommandError, Ctx};
 use pontoon_engine::{EngineState, region};
 use pontoon_keyspace::mutation::Mutation;
 use pontoon_keyspace::system::Table;
 use pontoon_psync::limits::CLOCK_ERROR_MAX_MS;
 
 use super::Server;
+use crate::dispatch::hooks::ReplicaofHooks;
 use crate::limits::FOLLOWER_THREADS_MAX;
 use follower::Follower;
 use guard::EngineAccess;
@@ -187,41 +189,6 @@ impl Follow {
             change(&mut link);
         }
     }
-}
-
-/// Returns the error for a command that cannot run because the service is a replica.
-/// `missing_flags` are the flags that the command lacks or, for EXEC, that any queued command
-/// lacks.
-pub fn refusal(
-    server: &Server,
-    core: &EngineState,
-    spec: &Spec,
-    flags: Flags,
-    missing_flags: Flags,
-) -> Option<CommandError> {
-    if !region::follows(core) {
-        return None;
-    }
-    let changes_rules = spec.has_property(Properties::CHANGES_RULES);
-    if (flags.intersects(Flags::WRITE) || changes_rules) && region::suspension::is_active(core) {
-        return Some(crate::region::IS_SUSPENDED);
-    }
-    if flags.intersects(Flags::WRITE) {
-        // DEBUG RELOAD has no source, and drivers take READONLY for a failover.
-        let is_reloading = is_partial_copy(core) && server.follow.source().is_none();
-        return Some(if is_reloading {
-            CommandError::LOADING
-        } else {
-            CommandError::READONLY
-        });
-    }
-    if missing_flags.intersects(Flags::STALE) && stale(server, core) {
-        return Some(MASTER_DOWN);
-    }
-
-    // REPLICAOF stays available during a full sync, so that the sync can be cancelled.
-    (missing_flags.intersects(Flags::LOADING) && !is_replicaof(spec) && is_partial_copy(core))
-        .then_some(CommandError::LOADING)
 }
 
 fn is_replicaof(spec: &Spec) -> bool {
@@ -427,5 +394,45 @@ pub async fn run(server: Weak<Server>, dir: PathBuf) {
         if changed.is_err() {
             return;
         }
+    }
+}
+
+impl ReplicaofHooks for Server {
+    #[inline]
+    fn check_follower(
+        &self,
+        core: &EngineState,
+        spec: &Spec,
+        flags: Flags,
+        missing_flags: Flags,
+    ) -> Option<CommandError> {
+        if !region::follows(core) {
+            return None;
+        }
+        let changes_rules = spec.has_property(Properties::CHANGES_RULES);
+        if (flags.intersects(Flags::WRITE) || changes_rules) && region::suspension::is_active(core)
+        {
+            return Some(crate::region::IS_SUSPENDED);
+        }
+        if flags.intersects(Flags::WRITE) {
+            // DEBUG RELOAD has no source, and drivers take READONLY for a failover.
+            let is_reloading = is_partial_copy(core) && self.follow.source().is_none();
+            return Some(if is_reloading {
+                CommandError::LOADING
+            } else {
+                CommandError::READONLY
+            });
+        }
+        if missing_flags.intersects(Flags::STALE) && stale(self, core) {
+            return Some(MASTER_DOWN);
+        }
+
+        // REPLICAOF stays available during a full sync, so that the sync can be cancelled.
+        (missing_flags.intersects(Flags::LOADING) && !is_replicaof(spec) && is_partial_copy(core))
+            .then_some(CommandError::LOADING)
+    }
+
+    fn check_queued_replicaof(&self, spec: &Spec, args: Args<'_>) -> Option<CommandError> {
+        own_group::aborts_transaction(self, spec, args).then_some(own_group::IS_OWN_MEMBER)
     }
 }

@@ -12,6 +12,7 @@
 //! same bytes, so they share one replication offset. Each new stream has a new replication ID.
 
 mod acks;
+pub(crate) mod commands;
 mod dump;
 mod forked;
 mod format;
@@ -49,17 +50,17 @@ use pontoon_engine::command::propagate::Unit;
 use pontoon_keyspace::locks::Locks;
 use pontoon_resp::put_request;
 
-pub use self::acks::{Mark, serve_wait_commands, wait_for_replicas, wait_for_replicas_at_shutdown};
+pub use self::acks::{serve_wait_commands, wait_for_replicas, wait_for_replicas_at_shutdown};
 use self::format::Recipient;
-pub(crate) use self::format::ReplicaCapabilities;
 use self::full_sync::{CopySource, FullSync, Origin};
 pub(crate) use self::key_file::KeyFile;
 use self::replica::Replica;
 pub(crate) use self::replica::ReplicaStatus;
 pub(crate) use self::scratch::Scratch;
 pub use self::source::{Checkpoint, Checkpoints, Cursor, Forks, WaitForChild};
-use super::clients::Client;
-use super::{Server, Session, commands};
+use super::clients::{Client, ReplicaCapabilities};
+use super::{Server, Session};
+use crate::commands::info::replication_id;
 use crate::limits::REPLICAS_MAX;
 
 /// How long a node waits at shutdown for its full-sync threads to exit and remove their
@@ -136,7 +137,7 @@ impl Position {
 
         let in_bytes = stream.is_some();
         let (id, offset) = stream.unwrap_or_else(|| {
-            let id = commands::info::replication_id(&server.view.borrow().cluster_id);
+            let id = replication_id(&server.view.borrow().cluster_id);
             (id, applied)
         });
         Position {

@@ -5,23 +5,21 @@
 
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering::Relaxed};
-use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use arc_swap::ArcSwap;
 use parking_lot::Mutex;
 
 use pontoon_common::limits::{BULK_LEN_MAX, REQUEST_LEN_MAX};
+use pontoon_engine::EngineState;
 use pontoon_engine::command::table::{self, Spec};
+use pontoon_keyspace::mutation::Mutation;
+use pontoon_keyspace::system::Table;
 use pontoon_net::allowlist::Allow;
 
 use super::Options;
 use super::tls_policy::TlsPolicy;
-use crate::dropin::Process;
-use crate::endpoints::Endpoints;
 use crate::logins::Logins;
-use crate::region::RegionState;
-use crate::shards::Shards;
 
 /// The default of tcp-keepalive. Azure's load balancer resets a connection after 240 idle seconds,
 /// which is less than Redis's default.
@@ -117,12 +115,7 @@ pub struct RuntimeConfig {
     pub(crate) sentinel: AtomicBool,
     /// Counts the changes of the users and of the write mode, from which routers cache conclusions.
     pub(crate) policy_version: AtomicU64,
-    pub(crate) endpoints: OnceLock<Endpoints>,
-    pub(crate) shards: OnceLock<Arc<Shards>>,
-    pub(crate) region: RegionState,
     pub(crate) logins: Logins,
-    /// Set only in a drop-in server.
-    pub(crate) process: OnceLock<Arc<Process>>,
     started: Instant,
     /// The end of the current DEBUG SLEEP in milliseconds after `started`, or 0 if there is none.
     asleep_until: AtomicU64,
@@ -153,35 +146,15 @@ impl RuntimeConfig {
             http: AtomicBool::new(false),
             sentinel: AtomicBool::new(false),
             policy_version: AtomicU64::new(0),
-            endpoints: OnceLock::new(),
-            shards: OnceLock::new(),
-            region: RegionState::default(),
             logins: Logins::default(),
-            process: OnceLock::new(),
             started: Instant::now(),
             asleep_until: AtomicU64::new(0),
         }
     }
 
-    pub(crate) fn endpoints(&self) -> &Endpoints {
-        self.endpoints.get_or_init(Endpoints::default)
-    }
-
     /// Whether the service speaks the protocol of Redis Cluster.
     pub fn redirects(&self) -> bool {
         self.redirect.load(Relaxed)
-    }
-
-    /// Whether standbys answer `-MOVED`. With shards, clients know only the stable endpoints, so
-    /// standbys forward.
-    pub(crate) fn standbys_redirect(&self) -> bool {
-        self.redirects() && self.shards().is_none()
-    }
-
-    /// The service's shards, if it has several.
-    #[inline]
-    pub(crate) fn shards(&self) -> Option<&Arc<Shards>> {
-        self.shards.get().filter(|shards| shards.listed() > 1)
     }
 
     /// Whether a pipeline's writes run in order, and MSET and its relatives atomically, even if
@@ -236,6 +209,24 @@ impl RuntimeConfig {
 pub fn set_protocols(live: &RuntimeConfig, http: bool, sentinel: bool) {
     live.http.store(http, Relaxed);
     live.sentinel.store(sentinel, Relaxed);
+}
+
+/// Stores an entry among the settings that no client has asked for. Does nothing unless this node
+/// is the primary and can write, so the caller checks the result later.
+pub fn store_entry(core: &mut EngineState, name: &str, value: &str) {
+    if !core.is_serving() {
+        return;
+    }
+
+    core.tick();
+    let entry = Mutation::SystemPut {
+        table: Table::Settings as u8,
+        name: name.as_bytes(),
+        value: value.as_bytes(),
+    };
+    if core.ctx(0).mutate(entry).is_ok() {
+        core.refresh_settings();
+    }
 }
 
 #[cfg(test)]

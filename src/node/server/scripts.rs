@@ -13,6 +13,8 @@
 pub mod busy;
 mod cache;
 pub mod caller;
+pub(crate) mod commands;
+pub(crate) mod functions;
 pub(crate) mod host;
 pub(crate) mod pool;
 pub(crate) mod program;
@@ -33,6 +35,7 @@ use pontoon_keyspace::system::Table;
 use pontoon_script::ScriptFlags;
 
 use super::Server;
+use crate::dispatch::hooks::ScriptHooks;
 
 pub use cache::{CachedVm, Library, shebang};
 
@@ -89,26 +92,6 @@ fn declared_flags(
         }
         _ => None,
     }
-}
-
-/// Returns the flags of a command that calls a script or function, derived from that script's
-/// declared flags.
-pub fn flags_of(server: &Server, core: &EngineState, spec: &Spec, args: Args<'_>) -> Flags {
-    let Some(declared) = declared_flags(server, core, spec, args) else {
-        return spec.flags;
-    };
-
-    let mut flags = Flags::SKIP_MONITOR;
-    if !declared.no_writes() {
-        flags = flags.union(Flags::WRITE);
-    }
-    if !declared.runs_when_full() {
-        flags = flags.union(Flags::DENYOOM);
-    }
-    if declared.allow_stale() {
-        flags = flags.union(Flags::STALE);
-    }
-    flags
 }
 
 const NOT_BUSY: CommandError = CommandError::new("NOTBUSY No scripts in execution right now.");
@@ -194,5 +177,25 @@ impl Running {
         } else {
             BUSY_SCRIPT
         }
+    }
+}
+
+impl ScriptHooks for Server {
+    fn script_flags(&self, core: &EngineState, spec: &Spec, args: Args<'_>) -> Flags {
+        let Some(declared) = declared_flags(self, core, spec, args) else {
+            return spec.flags;
+        };
+
+        let mut flags = Flags::SKIP_MONITOR;
+        if !declared.no_writes() {
+            flags = flags.union(Flags::WRITE);
+        }
+        if !declared.runs_when_full() {
+            flags = flags.union(Flags::DENYOOM);
+        }
+        if declared.allow_stale() {
+            flags = flags.union(Flags::STALE);
+        }
+        flags
     }
 }

@@ -1,26 +1,25 @@
 //! The state that the server keeps for one client between its commands.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Instant;
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 
 use pontoon_engine::command::CommandError;
-use pontoon_engine::command::table::Flags;
+use pontoon_engine::command::blocking::ReplySlot;
+use pontoon_engine::command::table::{CommandId, Flags};
 use pontoon_engine::command::tracking::Options;
 use pontoon_keyspace::transactions::Ticket;
 
 use super::authorize::Identity;
 use super::clients::Client;
-use super::dispatch::Blocked;
-use super::dispatch::search::SearchProgress;
 use super::durability::Choice;
 use super::pubsub::{Kind, PubSub};
 use super::scripts::seeds::Seed;
 use super::shards::coordinator::undeclared::Loan;
-use super::shards::coordinator::watch::Watchers;
 use super::shards::participant::wire::ScriptCall;
 
 /// Whether replies are sent to the client, as set by CLIENT REPLY.
@@ -70,6 +69,20 @@ impl Watch {
     pub fn dirty(&self) -> bool {
         self.dirty.load(Ordering::Relaxed)
     }
+}
+
+/// The id of the routed session that watches keys on each shard.
+pub(crate) type Watchers = Arc<Mutex<BTreeMap<u16, u64>>>;
+
+/// The connection's handle on a blocked command.
+#[derive(Debug, Clone)]
+pub struct Blocked {
+    pub reply_slot: Arc<ReplySlot>,
+    pub command: CommandId,
+    /// 0 means no timeout.
+    pub timeout_ms: u64,
+    /// The reply waits for the commit of earlier writes even with `async` durability.
+    pub requires_commit: bool,
 }
 
 /// One client's session.
@@ -257,12 +270,26 @@ pub struct Attempts {
     pub(crate) has_strayed: bool,
     /// With shards, the request's random seed, and the number of scripts that this attempt has run.
     pub(crate) seed: Option<Seed>,
-    pub(crate) scripts: u64,
+    pub(crate) scripts_run: u64,
     /// Another shard has been asked for the target of CLIENT TRACKING REDIRECT.
     pub(crate) has_looked_up_target: bool,
     /// The request has waited for the disk or for other shards. Redis would have answered at once,
     /// so the request runs even if the client has closed its sending side meanwhile.
     pub(crate) has_awaited_io: bool,
+}
+
+/// The outcome of the earlier attempts of a search.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct SearchProgress {
+    pub(crate) waiting_since: Option<Instant>,
+    pub(crate) is_slow: bool,
+    pub(crate) is_continued: bool,
+}
+
+impl SearchProgress {
+    pub(crate) fn is_waiting(self) -> bool {
+        self.waiting_since.is_some()
+    }
 }
 
 /// Counts the commands that a script or transaction has run. If it restarts, the repeated commands

@@ -1,7 +1,7 @@
 //! What a node does as a member of one shard among several. Each shard is an ordinary Raft group.
 //!
-//! - `dispatch::slots` decides whether a request belongs here. `router` sends those of plain
-//!   clients to other shards.
+//! - `hooks` is where dispatch enters. `slots` decides whether a request belongs here, and `router`
+//!   sends those of plain clients to other shards. `internal` recognizes what is not a command.
 //! - `coordinator` runs the requests that need several shards at once.
 //! - `listing` lets transactions and scripts use KEYS and its relatives.
 //! - `maps` spreads the slot map, and `moves` changes it.
@@ -30,6 +30,8 @@ pub(crate) mod coordinator;
 pub(crate) mod feed;
 pub(crate) mod gather;
 pub mod guests;
+mod hooks;
+pub(crate) mod internal;
 mod link;
 pub(crate) mod listing;
 mod liveness;
@@ -37,13 +39,17 @@ mod maps;
 mod messages;
 mod moves;
 pub(crate) mod participant;
+mod parts;
+mod prerequisites;
 mod requests;
 pub(crate) mod router;
 mod rules;
 pub(crate) mod scripts;
 pub(crate) mod search;
 mod sessions;
+pub(crate) mod slots;
 mod status;
+pub(crate) mod steps;
 pub(crate) mod survey;
 #[cfg(test)]
 mod tests;
@@ -71,10 +77,9 @@ pub(crate) use self::liveness::is_ping;
 use self::messages::Outbox;
 pub(crate) use self::moves::import::{free_hidden_keys, imported_mutations};
 pub(crate) use self::requests::{flags_of, ignores_pause, is_request, serve, serve_during_script};
-pub use self::sessions::{Connections, Connector, TlsConnector, receiver};
+pub use self::sessions::{Connections, Connector, TlsConnector};
 use crate::dispatch::{Exec, Handler};
 use crate::{Server, Session};
-pub(crate) use rules::holds_rules;
 
 const _: () = assert!(SHARDS_MAX == pontoon_resp::slot::SHARDS_MAX);
 
@@ -107,7 +112,7 @@ pub(crate) struct Shards {
     path: PathBuf,
     connector: Arc<dyn Connector>,
     /// Enforces [`CONNECTIONS_MAX`].
-    connections: Arc<Semaphore>,
+    pub connections: Arc<Semaphore>,
     directory: ArcSwap<Directory>,
     /// The number of shards in the directory.
     listed: AtomicU16,
@@ -169,7 +174,7 @@ pub fn join(server: &Arc<Server>, file: File, connector: Arc<dyn Connector>) -> 
     };
 
     server.clients.set_shard(shards.number);
-    let _ = server.live.shards.set(Arc::new(shards));
+    let _ = server.sharding.set(Arc::new(shards));
     Ok(())
 }
 
@@ -186,7 +191,7 @@ fn own_number(server: &Server, directory: &Directory) -> anyhow::Result<u16> {
 /// Starts the tasks that follow the directory and talk to the other shards. They end with the
 /// server.
 pub fn spawn_tasks(server: &Server) {
-    let Some(shards) = server.live.shards.get() else {
+    let Some(shards) = server.sharding.get() else {
         return;
     };
 
@@ -212,14 +217,14 @@ pub(crate) fn has_slots(server: &Server, core: &EngineState) -> bool {
 #[inline]
 pub(crate) fn speaks_cluster(server: &Server, session: &Session) -> bool {
     let has_asked = || session.login.is_admin || session.client.capa_shards.load(Relaxed);
-    server.live.redirects() || server.live.shards().is_some() && has_asked()
+    server.live.redirects() || server.shards().is_some() && has_asked()
 }
 
 /// Returns the handler of a command that must take effect on all shards.
 #[inline]
 pub(crate) fn handler_of(exec: &Exec<'_>, spec: &Spec, args: Args<'_>) -> Option<Handler> {
     let core = &*exec.core;
-    let shards = exec.server.live.shards()?;
+    let shards = exec.server.shards()?;
     if exec.session.execution.is_nested
         && gather::applies(exec.server, core, exec.session, spec, args)
     {
@@ -228,6 +233,20 @@ pub(crate) fn handler_of(exec: &Exec<'_>, spec: &Spec, args: Args<'_>) -> Option
 
     let has_shards = Ownership::of(&core.ks.system).is_some() || shards.needs_map();
     (has_shards && rules::is_change(spec)).then_some(rules::change as Handler)
+}
+
+impl Server {
+    /// The service's shards, if it has several.
+    #[inline]
+    pub(crate) fn shards(&self) -> Option<&Arc<Shards>> {
+        self.sharding.get().filter(|shards| shards.listed() > 1)
+    }
+
+    /// Returns the shards, if invalidations for the client with this `id` go to another one.
+    pub(crate) fn shards_for_target(&self, id: u64) -> Option<&Arc<Shards>> {
+        let shards = self.shards().filter(|_| id != 0 && !self.live.redirects());
+        shards.filter(|shards| shards.is_elsewhere(id))
+    }
 }
 
 impl Shards {

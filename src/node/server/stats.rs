@@ -3,6 +3,10 @@
 //!
 //! Invariants: all of them are bounded in size, and only measured values are reported.
 
+mod counters;
+pub(crate) mod slowlog;
+pub(crate) mod tally;
+
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::time::{Duration, Instant};
@@ -14,9 +18,10 @@ use pontoon_common::per_thread::PerThread;
 use pontoon_engine::EngineState;
 use pontoon_engine::command::table::{COUNT, CommandId};
 
+pub use self::counters::Counters;
+use self::slowlog::SizeLog;
+use self::tally::Unpublished;
 use crate::Server;
-use crate::commands::commandlog::SizeLog;
-use crate::dispatch::tally::Unpublished;
 use crate::limits::{ERROR_KINDS_MAX, LATENCY_SAMPLES_MAX};
 
 /// Number of samples, `SAMPLE_INTERVAL` apart, over which INFO's instantaneous rates are averaged,
@@ -240,6 +245,13 @@ impl Server {
             stats.sample(now, self.counters.throughput_totals(), || core.memory());
         }
     }
+}
+
+/// Returns the wall clock in Unix microseconds, for display only.
+pub fn wall_us() -> u64 {
+    std::time::SystemTime::now()
+        .duration_since(std::time::UNIX_EPOCH)
+        .map_or(0, |d| d.as_micros() as u64)
 }
 
 #[cfg(test)]

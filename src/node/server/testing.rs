@@ -22,10 +22,10 @@ use pontoon_keyspace::types::Seed;
 use pontoon_net::transport::Stream;
 use pontoon_resp::{self as resp, Proto, ReplyBuffer, parse_value};
 
-use super::dispatch::{self, Blocked, DispatchResult};
-use super::forward::Dial;
-use super::{Clients, ClusterView, Options, Peer, RaftStats, Server, Session};
+use super::dispatch::{self, DispatchResult};
+use super::{Clients, ClusterView, Dial, Options, Peer, RaftStats, Server, Session};
 use crate::limits::SCRIPT_RUN_MAX;
+use crate::session::Blocked;
 
 pub(crate) use node::{DirectDial, TestNode, line, run, send};
 

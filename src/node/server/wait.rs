@@ -7,7 +7,7 @@
 //! like any other blocking command. `serve_acks` later removes the stale entry from `Acks`.
 
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use tokio::sync::Notify;
@@ -17,7 +17,18 @@ use pontoon_engine::{EngineState, Outcome, apply, single};
 use pontoon_resp::ReplyBuffer;
 
 use super::Server;
-use crate::replicas::Mark;
+use crate::hooks::ReplicaAcks;
+
+/// How long the number of reachable standbys is cached for min-replicas-to-write.
+const REACHABLE_CACHE_TTL: Duration = Duration::from_millis(100);
+
+/// The end of a write in the replication stream.
+#[derive(Debug, Clone, Copy)]
+pub struct Mark {
+    /// The number of the stream. The replicas of a later one have the write in their copies.
+    pub stream: u64,
+    pub offset: u64,
+}
 
 /// The log position that the standbys must reach.
 #[derive(Debug, Clone, Copy)]
@@ -34,7 +45,7 @@ impl Target {
     /// The target that covers all committed writes.
     pub(crate) fn committed(server: &Server, core: &EngineState) -> Target {
         if single::is_single(&server.engine) {
-            Target::Stream(server.replicas.last_write())
+            Target::Stream(server.last_write())
         } else {
             Target::Index(core.applied.0)
         }
@@ -45,7 +56,7 @@ impl Target {
         match self {
             Target::Index(index) => positions.count(index),
             Target::Batch { .. } => 0,
-            Target::Stream(mark) => server.replicas.count_reached(mark, aof),
+            Target::Stream(mark) => server.count_reached(mark, aof),
         }
     }
 }
@@ -148,7 +159,7 @@ pub struct Acks {
     /// what they have logged.
     progress: Option<ProgressSource>,
     /// When the reachable standbys were last counted, and their number.
-    pub(super) reachable: Mutex<Option<(Instant, usize)>>,
+    reachable: Mutex<Option<(Instant, usize)>>,
 }
 
 /// Creates an empty list of waiting clients, for a node whose standbys `progress` reports on.
@@ -206,7 +217,7 @@ impl Server {
             let count = self.count_acks(core, &mut waiter.wait_target, &positions);
             if count < waiter.wait_target.standbys {
                 if let Target::Stream(mark) = waiter.wait_target.target {
-                    self.replicas.request_acks(core, mark);
+                    self.request_acks(core, mark);
                 }
                 return true;
             }
@@ -260,9 +271,29 @@ impl Server {
     /// min-replicas-to-write.
     pub(crate) fn healthy_followers(&self, core: &EngineState) -> usize {
         if single::is_single(&self.engine) {
-            self.replicas.count_healthy(core)
+            self.count_healthy(core)
         } else {
             self.followers_reachable()
         }
+    }
+
+    /// Returns the number of standbys that this primary can reach. It is cached briefly, because
+    /// every write may ask while holding the engine lock.
+    fn followers_reachable(&self) -> usize {
+        let mut cached = self.acks.reachable.lock();
+        if let Some((at, count)) = *cached
+            && at.elapsed() < REACHABLE_CACHE_TTL
+        {
+            return count;
+        }
+
+        let raft_stats = (self.facts)();
+        let count = raft_stats
+            .followers
+            .iter()
+            .filter(|(_, _, reachable)| *reachable)
+            .count();
+        *cached = Some((Instant::now(), count));
+        count
     }
 }

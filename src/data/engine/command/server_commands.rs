@@ -1,5 +1,5 @@
-//! The declarations of the commands about connections and the server. Each file has the name of the
-//! file in `server/commands/` that holds their functions.
+//! The declarations of the commands about connections and the server. Each file's header names the
+//! file in the `server` crate that holds their functions.
 //!
 //! The functions need a session, so they belong to the `server` crate. The declarations are here
 //! because the table must be complete without a server: the engine parses ACL rules that name these

@@ -8,12 +8,14 @@ use std::sync::OnceLock;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
+use bytes::BytesMut;
 use parking_lot::Mutex;
 
 use pontoon_common::memory::pressure;
 use pontoon_net::socket::Account;
 
 use super::Client;
+use crate::limits::IDLE_BUFFER_MAX;
 
 /// Estimated bytes that a connection uses apart from its buffers: its task, session and TLS state.
 pub(crate) const CONNECTION_BYTES: usize = 20 * 1024;
@@ -132,5 +134,15 @@ impl Client {
         let channel = footprint.sockets().map_or(0, Account::buffered);
         let protocols = footprint.http.get() + footprint.certificate.get();
         footprint.buffers.get() + protocols + channel + inbox + labels + tables
+    }
+}
+
+/// Frees a large buffer that is empty.
+#[inline]
+pub(crate) fn shrink_if_empty(buffer: &mut BytesMut) {
+    // Test the size with `try_reclaim`, because `capacity` leaves out the consumed bytes, which are
+    // still allocated.
+    if buffer.is_empty() && buffer.try_reclaim(IDLE_BUFFER_MAX + 1) {
+        *buffer = BytesMut::new();
     }
 }

@@ -56,7 +56,6 @@ pub struct Clients {
     pub(crate) disconnects: Semaphore,
     /// When a primary last handed a forwarded session back to this node.
     pub(crate) handed_back_at: Mutex<Option<Instant>>,
-    pub(crate) http: crate::http::State,
 }
 
 impl Clients {
@@ -72,7 +71,6 @@ impl Clients {
             bounds: Arc::default(),
             disconnects: Semaphore::new(DISCONNECTS_MAX),
             handed_back_at: Mutex::default(),
-            http: Default::default(),
         }
     }
 

@@ -18,6 +18,7 @@ use pontoon_resp::ReplyBuffer;
 
 use crate::dispatch::{self, Exec, Handler};
 use crate::limits::{USER_NAME_LEN_MAX, USERS_MAX};
+use crate::stats;
 
 pub const COMMANDS: &[(&str, Handler)] = &[
     ("acl|whoami", whoami),
@@ -317,7 +318,7 @@ fn log(exec: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(),
     };
 
     let count = log.iter().len().min(count.max(0) as usize);
-    let now = dispatch::wall_us() / 1000;
+    let now = stats::wall_us() / 1000;
     out.array(count);
     for entry in log.iter().take(count) {
         out.map(10);

@@ -15,7 +15,7 @@ use pontoon_resp::number;
 
 use super::client_filter::{Filter, Purpose};
 use crate::Server;
-use crate::clients::{Client, ClientInfo};
+use crate::clients::line;
 use crate::dispatch::{Exec, Handler};
 use crate::durability::Choice;
 use crate::limits::CLIENT_NAME_LEN_MAX;
@@ -53,91 +53,6 @@ pub fn check_name(name: &[u8], text: &str) -> Result<(), CommandError> {
     } else {
         Err(CommandError::text(format!("ERR {text}")))
     }
-}
-
-/// Formats the `flags` field of a client's line in CLIENT LIST.
-pub(super) fn flags(client: &Client, about: &ClientInfo) -> String {
-    let mut flags = String::new();
-    for (is_set, flag) in [
-        (about.monitor, 'O'),
-        (about.replica, 'S'),
-        (about.source, 'M'),
-        (about.all_subscriptions() > 0, 'P'),
-        (about.multi >= 0, 'x'),
-        (about.blocked, 'b'),
-        (about.tracking, 't'),
-        (about.redirect_broken, 'R'),
-        (about.broadcast, 'B'),
-        (about.dirty, 'd'),
-        (about.closing, 'c'),
-        (client.killed(), 'A'),
-        (about.readonly, 'r'),
-        (about.no_evict, 'e'),
-        (about.no_touch, 'T'),
-    ] {
-        if is_set {
-            flags.push(flag);
-        }
-    }
-
-    if flags.is_empty() {
-        flags.push('N');
-    }
-    flags
-}
-
-/// Formats a client's line of CLIENT LIST.
-pub fn line(client: &Client) -> String {
-    let mut about = client.about.lock().clone();
-    about.blocked |= client.is_blocked_elsewhere.load(Relaxed);
-    let flags = flags(client, &about);
-
-    // `capa` is a Valkey field. It is shown only if set, so that the lines of other clients keep
-    // Redis 7.2's format.
-    let capa = if client.capa_redirect.load(Relaxed) {
-        " capa=r"
-    } else {
-        ""
-    };
-    let durability = match client.durability.choice() {
-        Choice::Default => "",
-        Choice::Sync => " durability=sync",
-        Choice::Async => " durability=async",
-    };
-
-    let age_ms = client.since.elapsed().as_millis() as u64;
-    let (unread, unread_bytes) = client.unread();
-    let total = client.memory();
-    format!(
-        "id={} addr={} laddr={} fd={} name={} age={} idle={} flags={flags} db={} sub={} psub={} ssub={} \
-         multi={} qbuf={} qbuf-free={} argv-mem={} multi-mem={} rbs={} rbp={} obl={} oll={unread} omem={unread_bytes} tot-mem={total} \
-         events=r cmd={} user={} redir={} resp={} lib-name={} lib-ver={}{capa}{durability}\n",
-        client.id,
-        client.addr,
-        client.laddr,
-        client.fd,
-        about.name,
-        age_ms / 1000,
-        age_ms.saturating_sub(about.last_ms) / 1000,
-        about.db,
-        about.subscriptions,
-        about.patterns,
-        about.shard_subscriptions,
-        about.multi,
-        about.input,
-        about.input_free,
-        about.args_bytes,
-        about.multi_bytes,
-        about.room,
-        about.output,
-        about.output,
-        about.last_command,
-        String::from_utf8_lossy(&about.user),
-        about.redirect,
-        client.proto.load(Relaxed),
-        about.lib_name,
-        about.lib_ver,
-    )
 }
 
 fn id(exec: &mut Exec<'_>, _: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
@@ -363,7 +278,7 @@ pub(crate) fn unblock_sessions(
     with_error: bool,
 ) -> bool {
     let mut sessions = vec![id];
-    if server.live.shards().is_some() {
+    if server.shards().is_some() {
         let routed = server.clients.select(|c| c.id != id && c.owner() == id);
         sessions.extend(routed.iter().map(|session| session.id));
     }

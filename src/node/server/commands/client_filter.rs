@@ -13,8 +13,7 @@ use pontoon_engine::command::args::is;
 use pontoon_engine::command::{Args, CommandError, Cursor, quoted};
 use pontoon_resp::number::parse_i64;
 
-use super::client::flags;
-use crate::clients::{Client, ClientInfo};
+use crate::clients::{Client, ClientInfo, flags};
 use crate::dispatch::Exec;
 
 /// The client flag letters that the FLAGS filter accepts. Pontoon never sets some of them.

@@ -14,6 +14,7 @@ use pontoon_resp::slot;
 
 use self::topology::{Node, Shard, Topology};
 use crate::dispatch::{Exec, Handler};
+use crate::endpoints::split;
 
 const SLOTS: i64 = 16384;
 
@@ -102,24 +103,10 @@ fn if_enabled(
 }
 
 fn refuse(exec: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
-    if_enabled(exec, args, out, |exec, _, _| {
-        match exec.server.live.shards() {
-            Some(_) => Err(MANAGED_SHARDS),
-            None => Err(SINGLE_SHARD),
-        }
+    if_enabled(exec, args, out, |exec, _, _| match exec.server.shards() {
+        Some(_) => Err(MANAGED_SHARDS),
+        None => Err(SINGLE_SHARD),
     })
-}
-
-/// Splits an announced address into host and port. An IPv6 host is returned without brackets, as
-/// Redis writes it.
-pub fn split(announced: &str) -> (&str, i64) {
-    match announced.rsplit_once(':') {
-        Some((host, port)) => (
-            host.trim_start_matches('[').trim_end_matches(']'),
-            port.parse().unwrap_or(0),
-        ),
-        None => (announced, 0),
-    }
 }
 
 fn info(exec: &mut Exec<'_>, _: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {

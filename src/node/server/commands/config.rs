@@ -29,7 +29,8 @@ use pontoon_keyspace::system::Table;
 use pontoon_resp::ReplyBuffer;
 use pontoon_resp::{glob, number};
 
-use crate::dispatch::{Exec, Handler, tally};
+use crate::dispatch::{Exec, Handler};
+use crate::stats::tally;
 use crate::{Server, authorize};
 use live::{ReadContext, WriteContext};
 use table::{HIDDEN, IMMUTABLE, PARAMETERS, PROTECTED, Parameter};
@@ -334,24 +335,6 @@ fn set(exec: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(),
     Ok(())
 }
 
-/// Stores an entry among the settings that no client has asked for. Does nothing unless this node is
-/// the primary and can write, so the caller checks the result later.
-pub fn store_entry(core: &mut EngineState, name: &str, value: &str) {
-    if !core.is_serving() {
-        return;
-    }
-
-    core.tick();
-    let entry = Mutation::SystemPut {
-        table: Table::Settings as u8,
-        name: name.as_bytes(),
-        value: value.as_bytes(),
-    };
-    if core.ctx(0).mutate(entry).is_ok() {
-        core.refresh_settings();
-    }
-}
-
 /// Makes the primary act on the settings that it has just stored.
 pub(crate) fn adopt_changes(core: &mut EngineState) {
     core.refresh_settings();
@@ -424,12 +407,12 @@ fn check_file_limit(maxclients: &str) -> Result<(), String> {
 fn resetstat(exec: &mut Exec<'_>, _: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
     tally::publish_all(exec.server);
     exec.server.counters.reset();
-    exec.server.clients.http.reset_counters();
+    exec.server.http_clients.reset_counters();
     exec.server.stats.reset();
     exec.server.follow.refused.store(0, Relaxed);
     exec.core.reset_stats();
     exec.core.freed.reset();
-    if let Some(shards) = exec.server.live.shards() {
+    if let Some(shards) = exec.server.shards() {
         shards.coordinator.crossing.store(0, Relaxed);
     }
     out.ok();

@@ -4,7 +4,7 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use bytes::Bytes;
 
-use pontoon_engine::command::args::{int_between, is};
+use pontoon_engine::command::args::int_between;
 use pontoon_engine::command::{Args, CommandError, Cursor, quoted};
 use pontoon_engine::shard::check_database;
 use pontoon_engine::{EngineState, Role};
@@ -15,6 +15,7 @@ use crate::acllog::Reason;
 use crate::authorize;
 use crate::dispatch::{Exec, Handler};
 use crate::limits::ACL_LOG_OBJECT_LEN_MAX;
+use crate::logins::TOKEN_IN_MULTI;
 use crate::logins::tokens::{self, Validity};
 use crate::shards;
 
@@ -41,34 +42,6 @@ pub(crate) const NO_PASSWORD: CommandError = CommandError::new(
 pub(crate) const HELLO_NEEDS_LOGIN: CommandError = CommandError::new(
     "NOAUTH HELLO must be called with the client already authenticated, otherwise the HELLO <proto> AUTH <user> <pass> option can be used to authenticate the client and select the RESP protocol version at the same time",
 );
-
-pub(crate) const TOKEN_IN_MULTI: CommandError =
-    CommandError::new("ERR a token cannot be used inside a transaction; send AUTH before MULTI");
-
-/// Returns the user name and password of a well-formed AUTH or HELLO. If HELLO has several AUTH
-/// options, the last one is used.
-pub fn credentials<'a>(name: &str, args: Args<'a>) -> Option<(&'a [u8], &'a [u8])> {
-    match (name, args) {
-        ("auth", [_, password]) => Some((b"default", password)),
-        ("auth", [_, user, password]) => Some((user, password)),
-        ("hello", _) => {
-            // Walk through the options, because a user or a client name can itself be `auth`.
-            let mut options = args.get(2..)?;
-            let mut found = None;
-            loop {
-                options = match options {
-                    [option, user, password, rest @ ..] if is(option, "auth") => {
-                        found = Some((*user, *password));
-                        rest
-                    }
-                    [option, _, rest @ ..] if is(option, "setname") => rest,
-                    _ => return found,
-                };
-            }
-        }
-        _ => None,
-    }
-}
 
 /// Authenticates the session as a user.
 fn login(
@@ -264,7 +237,7 @@ fn hello(exec: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(
     // Unless redirect mode is on, every node reports itself as the master, because standbys forward
     // commands to the primary. The replica endpoint is the exception.
     let is_replica_endpoint = crate::endpoints::primary_of_replica_client(exec).is_some();
-    let primary = (leading || !exec.server.live.standbys_redirect()) && !is_replica_endpoint;
+    let primary = (leading || !exec.server.standbys_redirect()) && !is_replica_endpoint;
     out.bulk(if primary && !pontoon_engine::region::follows(exec.core) {
         b"master"
     } else {

@@ -4,7 +4,6 @@
 //! Switches for Redis internals that Pontoon does not have are accepted and ignored.
 
 use std::sync::atomic::Ordering::Relaxed;
-use std::time::{Duration, Instant};
 
 use bytes::BytesMut;
 use sha2::{Digest, Sha256};
@@ -14,7 +13,6 @@ use pontoon_engine::EngineState;
 use pontoon_engine::command::args::{self, is};
 use pontoon_engine::command::hash::LiveHash;
 use pontoon_engine::command::help;
-use pontoon_engine::command::table::Spec;
 use pontoon_engine::command::{Args, CommandError};
 use pontoon_keyspace::mutation::Mutation;
 use pontoon_keyspace::shard::Ownership;
@@ -24,47 +22,12 @@ use pontoon_resp::ReplyBuffer;
 use pontoon_resp::number;
 
 use super::config;
+use crate::dispatch::sleep::parse_sleep;
 use crate::dispatch::{Exec, Handler};
 use crate::limits::{DEBUG_POPULATE_MAX, DEBUG_SLEEP_LOCKED_MAX};
-use crate::{Server, Session, shards};
+use crate::shards;
 
 pub const COMMANDS: &[(&str, Handler)] = &[("debug", debug)];
-
-/// The longest DEBUG SLEEP.
-const SLEEP_SECONDS_MAX: f64 = 3600.0;
-
-fn parse_sleep(arg: &[u8]) -> Duration {
-    let s = number::parse_f64(arg).unwrap_or(0.0);
-    Duration::from_secs_f64(s.clamp(0.0, SLEEP_SECONDS_MAX))
-}
-
-/// Starts or continues a DEBUG SLEEP, which stalls all clients while Raft and the log keep running.
-/// Returns the time at which the sleep ends, or `None` if the command is not DEBUG SLEEP or the
-/// sleep is over. The DEBUG handler runs only after the sleep.
-pub fn start_or_continue_sleep(
-    server: &Server,
-    session: &mut Session,
-    spec: &Spec,
-    args: Args<'_>,
-) -> Option<Instant> {
-    if spec.full_name != "debug" || args.len() != 3 || !is(args[1], "sleep") {
-        return None;
-    }
-
-    let now = Instant::now();
-    match session.timing.sleep {
-        Some((_, until)) => (until > now).then_some(until),
-        None => {
-            let until = now + parse_sleep(args[2]);
-            if until == now {
-                return None;
-            }
-            session.timing.sleep = Some((now, until));
-            server.live.sleep_until(until);
-            Some(until)
-        }
-    }
-}
 
 /// The subcommands that reveal the state of keys. Their replies wait until earlier writes are
 /// committed.

@@ -14,8 +14,9 @@ use pontoon_engine::command::{Args, CommandError};
 use pontoon_resp::ReplyBuffer;
 use pontoon_settings::Setting;
 
-use crate::dispatch::{Exec, Handler, tally};
+use crate::dispatch::{Exec, Handler};
 use crate::shards::{gather, guests};
+use crate::stats::tally;
 
 pub use memory::Memory;
 pub use sections::replication_id;
@@ -87,7 +88,7 @@ fn info(exec: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<()
     }
 
     // This note remains unless `gather` can ask the other shards.
-    if let Some(shards) = exec.server.live.shards()
+    if let Some(shards) = exec.server.shards()
         && gather::sees_service(exec.server, exec.core, exec.session)
     {
         gather::note_missing(&mut text, &shards.others_in_use(exec.core));

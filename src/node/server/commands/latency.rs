@@ -8,8 +8,8 @@ use pontoon_engine::command::table::{self, Spec};
 use pontoon_engine::command::{Args, CommandError, quoted};
 use pontoon_resp::ReplyBuffer;
 
-use crate::dispatch::{Exec, Handler, tally, wall_us};
-use crate::stats::Series;
+use crate::dispatch::{Exec, Handler};
+use crate::stats::{Series, tally, wall_us};
 
 pub const COMMANDS: &[(&str, Handler)] = &[
     ("latency|latest", latest),

@@ -53,7 +53,7 @@ pub const COMMANDS: &[(&str, Handler)] = &[
 
 /// Whether the session counts the subscribers of other shards.
 fn sees_all_shards(exec: &Exec<'_>) -> bool {
-    exec.server.live.shards().is_some() && !shards::speaks_cluster(exec.server, exec.session)
+    exec.server.shards().is_some() && !shards::speaks_cluster(exec.server, exec.session)
 }
 
 fn publish(

@@ -6,10 +6,9 @@
 use pontoon_engine::command::{Args, CommandError, help, table};
 use pontoon_resp::ReplyBuffer;
 
-use super::cluster::split;
 use super::config;
 use crate::dispatch::{Exec, Handler};
-use crate::endpoints::Endpoints;
+use crate::endpoints::{Endpoints, split};
 
 pub(super) const COMMANDS: &[(&str, Handler)] = &[
     ("sentinel|get-master-addr-by-name", primary_address),

@@ -8,9 +8,9 @@ use pontoon_engine::command::table::MODULES;
 use pontoon_engine::command::{Args, CommandError, args};
 use pontoon_resp::ReplyBuffer;
 
-use super::cluster::split;
 use super::info::REDIS_VERSION;
 use crate::dispatch::{Exec, Handler};
+use crate::endpoints::split;
 use crate::replicas::Position;
 use crate::wait::{Positions, Target, WaitTarget};
 

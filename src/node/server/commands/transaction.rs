@@ -14,8 +14,9 @@ use pontoon_engine::command::table::{self, Spec};
 use pontoon_engine::command::{Args, CommandError};
 use pontoon_resp::ReplyBuffer;
 
-use crate::dispatch::{self, Abort, Exec, Handler, lent_memory, slots};
+use crate::dispatch::{self, Abort, Exec, Handler, lent_memory};
 use crate::session::Watch;
+use crate::shards::slots;
 use crate::{Server, Session, authorize};
 
 pub const COMMANDS: &[(&str, Handler)] = &[
@@ -59,7 +60,7 @@ fn exec(exec: &mut Exec<'_>, _: Args<'_>, out: &mut ReplyBuffer) -> Result<(), C
     if slots::is_confined(exec.server, exec.core, exec.session)
         && slots::of_queue(&multi.queue).is_err()
     {
-        return Err(dispatch::CROSS_SLOT);
+        return Err(slots::CROSS_SLOT);
     }
     if let Some(cause) = exec.session.execution.queue_error.take() {
         return Err(CommandError::text(dispatch::exec_abort(&cause)));

@@ -7,23 +7,9 @@
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Instant;
 
-use bytes::BytesMut;
-
 use super::Conn;
 use crate::clients::footprint::TLS_BACKLOG_BYTES;
-use crate::limits::{
-    IDLE_BUFFER_MAX, LOGIN_TIMEOUT, REPLY_BACKLOG_MAX, UNAUTHENTICATED_BACKLOG_MAX,
-};
-
-/// Frees a large buffer that is empty.
-#[inline]
-pub(crate) fn shrink_if_empty(buffer: &mut BytesMut) {
-    // Test the size with `try_reclaim`, because `capacity` leaves out the consumed bytes, which are
-    // still allocated.
-    if buffer.is_empty() && buffer.try_reclaim(IDLE_BUFFER_MAX + 1) {
-        *buffer = BytesMut::new();
-    }
-}
+use crate::limits::{LOGIN_TIMEOUT, REPLY_BACKLOG_MAX, UNAUTHENTICATED_BACKLOG_MAX};
 
 impl<S> Conn<S> {
     /// Records the size of the connection's buffers for `used_memory` and the memory guard.

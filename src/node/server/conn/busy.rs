@@ -11,9 +11,9 @@ use std::time::Instant;
 use tokio::io::{AsyncRead, AsyncWrite};
 
 use super::Conn;
-use crate::dispatch::Internal;
 use crate::limits::COMMANDS_PER_TURN_MAX;
 use crate::scripts::busy;
+use crate::shards::internal::Internal;
 
 impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
     /// Takes the session and the reply back from the slow-script worker, if the worker has finished

@@ -45,11 +45,13 @@ use pontoon_resp::ProtocolError;
 use super::pipeline::Pipeline;
 use super::routing;
 use super::shared::{self, Left};
-use super::{BlockedRequest, Conn, Need, early_replies, shrink_if_empty};
-use crate::dispatch::tally::Tally;
-use crate::dispatch::{self, Blocked, Delay, DispatchResult, LastCommand};
+use super::{BlockedRequest, Conn, Need, early_replies};
+use crate::clients::footprint::shrink_if_empty;
+use crate::dispatch::{self, Delay, DispatchResult, LastCommand};
 use crate::limits::{COMMANDS_PER_TURN_MAX, RETURNED_BYTES_MAX};
 use crate::scripts::worker;
+use crate::session::Blocked;
+use crate::stats::tally::Tally;
 use crate::{Server, Session, dropin};
 
 /// The state of one turn: the requests that a connection runs while it holds the engine lock once.
@@ -222,7 +224,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
         requests.finish(&mut self.parser, turn.consumed);
         if self.replies.is_withholding() {
             self.server.hub.signal_when_delivered(&self.session.client);
-            if let Some(shards) = self.server.live.shards() {
+            if let Some(shards) = self.server.shards() {
                 shards.confirm_subscriptions(&self.session.client);
             }
         }

@@ -107,7 +107,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
     fn has_lost_primary(&self) -> bool {
         (self.forwarding.had_primary || self.state_sender.is_some())
             && !self.session.client.operator
-            && !self.server.live.standbys_redirect()
+            && !self.server.standbys_redirect()
     }
 
     /// Moves the session to the primary or back to its forwarding node, as `need` requires. Returns

@@ -15,12 +15,13 @@ use pontoon_engine::command::Args;
 use pontoon_keyspace::shard::Ownership;
 use pontoon_resp::{ReplyBuffer, slot};
 
+use super::Conn;
 use super::pipeline::Pipeline;
-use super::{Conn, lock_or_retry};
+use crate::dispatch::{ProcedureKind, lock_or_retry};
 use crate::forward::CLOSE_TIMEOUT;
 use crate::pending_replies::PendingReplies;
 use crate::pubsub::Kind;
-use crate::shards::router::{Declined, Router, Start, UNSERVED};
+use crate::shards::router::{Declined, Router, UNSERVED};
 use crate::{Server, Session, shards};
 
 /// How long a session that leaves this node waits for the other shards to commit its writes.
@@ -35,11 +36,11 @@ pub(super) fn route(
     session: &mut Session,
     replies: &mut PendingReplies,
     args: Args<'_>,
-    start: Option<Start>,
+    kind: Option<ProcedureKind>,
 ) {
     let new = || Router::new(server, core).expect("dispatch has used the slot map");
     let router = router.get_or_insert_with(new);
-    router.route(core, session, replies.out.proto(), args, start);
+    router.route(core, session, replies.out.proto(), args, kind);
     replies.mark_routed();
 }
 
@@ -94,7 +95,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
     pub(super) fn prepare_router(&mut self, core: &EngineState) {
         if let Some(router) = &mut self.router {
             router.review_map(core);
-        } else if self.server.live.shards().is_some()
+        } else if self.server.shards().is_some()
             && self.server.live.orders_writes()
             && !self.session.client.is_routed()
             && !self.session.client.operator
@@ -196,7 +197,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
         }
 
         if client.has_published.load(Relaxed)
-            && let Some(shards) = self.server.live.shards.get()
+            && let Some(shards) = self.server.sharding.get()
         {
             shards.confirm_messages(client);
         }
@@ -211,7 +212,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
     /// Answers another shard's ping without the engine's lock, if that is the only request.
     #[cold]
     pub(super) fn answer_ping(&mut self) -> bool {
-        let shards = self.server.live.shards();
+        let shards = self.server.shards();
         let shards = shards.filter(|_| shards::is_ping(&self.input));
         let shards = shards.inspect(|shards| shards.note_ping(&self.session.client));
         let Some(term) = shards.and_then(|shards| shards.repeat_answer(&self.server.engine)) else {
@@ -231,7 +232,6 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
     pub(super) fn end_moved_subscriptions(&mut self, cx: &mut Context<'_>) -> bool {
         let version = self
             .server
-            .live
             .shards()
             .map(|shards| shards.moves.committed_version());
         let Some(version) = version.filter(|version| *version != self.channels_checked) else {

@@ -20,8 +20,8 @@ use super::early_replies::needs_window;
 use super::pipeline::Pipeline;
 use crate::Server;
 use crate::dispatch::shared::{ReadFinder, Reader, SharedRequest, admits};
-use crate::dispatch::tally::Tally;
 use crate::limits::COMMANDS_PER_TURN_MAX;
+use crate::stats::tally::Tally;
 
 /// A turn is shared only if it starts with this many reads, or has nothing else. Fewer reads take
 /// less time than the additional use of the lock.

@@ -5,7 +5,8 @@ use std::task::Context;
 
 use pontoon_engine::EngineState;
 
-use super::{Conn, lock_or_retry};
+use super::Conn;
+use crate::dispatch::lock_or_retry;
 use crate::shards;
 use crate::shards::router::Router;
 
@@ -14,7 +15,7 @@ impl<S> Conn<S> {
     fn lacks_router(&self) -> bool {
         self.router.is_none()
             && self.session.tracking.broadcasts()
-            && self.server.live.shards().is_some()
+            && self.server.shards().is_some()
             && self.server.engine.leading()
             && !self.session.client.is_routed()
             && !shards::speaks_cluster(&self.server, &self.session)

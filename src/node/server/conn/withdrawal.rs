@@ -11,7 +11,8 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use pontoon_engine::command::blocking::{self, UnservedRequest};
 use pontoon_engine::command::table::Flags;
 
-use super::{Conn, Need, RequeuedRequest, lock_or_retry};
+use super::{Conn, Need, RequeuedRequest};
+use crate::dispatch::lock_or_retry;
 use crate::presence;
 
 impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {

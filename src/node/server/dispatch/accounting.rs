@@ -6,7 +6,9 @@
 use pontoon_engine::command::Args;
 use pontoon_engine::command::table::{Control, Routing, Spec};
 
-use crate::{Server, Session, shards};
+use super::hooks::ShardHooks;
+use crate::hooks::ShardMembership;
+use crate::{Server, Session};
 
 /// A router sends this before each part of a split request but the first. It is an empty request,
 /// to which no release replies.
@@ -27,14 +29,14 @@ pub(super) enum Share {
 impl Share {
     #[inline]
     pub(super) fn of(server: &Server, session: &Session, spec: &Spec, args: Args<'_>) -> Share {
-        if session.client.operator && shards::is_request(session, args) {
+        if session.client.operator && server.is_management(session, args) {
             return Share::Internal;
         }
         if !session.client.is_routed() {
             return Share::Call;
         }
 
-        let is_first = || server.live.shards().is_none_or(|shards| shards.number == 0);
+        let is_first = || server.shard_number() == 0;
         match spec.routing {
             Routing::Split(_) if session.attempts.is_further_part => Share::Keys,
             _ if session.execution.is_nested => Share::Call,

@@ -25,13 +25,12 @@ use pontoon_keyspace::locks::Locks;
 use pontoon_resp::ReplyBuffer;
 
 use super::accounting::Share;
-use super::{
-    Abort, Blocked, Delay, DispatchResult, Exec, lent_memory, locks, search, slots, tally,
-};
+use super::hooks::{CommandHooks, DropinHooks, RegionHooks, ShardHooks};
+use super::{Abort, Delay, DispatchResult, Exec, lent_memory, locks, search};
 use crate::clients::footprint::indexed_bytes;
-use crate::commands::commandlog;
-use crate::region::delivery;
-use crate::{Server, Session, authorize, commands, dropin, monitor, shards, wait};
+use crate::session::Blocked;
+use crate::stats::{slowlog, tally, wall_us};
+use crate::{Server, Session, authorize, monitor, wait};
 
 /// The delay before a read command is retried, if there was no memory for its reply because the
 /// store is temporarily using it.
@@ -88,7 +87,7 @@ pub fn execute(
     if !session.execution.is_nested {
         wait = wait.max(call.publish_effects(core));
         if std::mem::take(&mut session.execution.awaits_delivery) && !failed {
-            blocked = delivery::delay_reply(server, core, spec, (out, call.reply_at), blocked);
+            blocked = server.await_delivery(core, spec, (out, call.reply_at), blocked);
         }
         let is_waiting = wait > 0 || blocked.is_some();
         if is_waiting && command_log::is_on(core) && !session.is_async(core) {
@@ -208,7 +207,7 @@ impl<'a> Call<'a> {
             server, spec, args, ..
         } = *self;
 
-        if let Some(error) = slots::check_cluster_mode(server, core, session, spec, args) {
+        if let Some(error) = server.check_cluster_mode(core, session, spec, args) {
             outcome.result = Err(error);
             return;
         }
@@ -278,14 +277,14 @@ impl<'a> Call<'a> {
         out: &mut ReplyBuffer,
         outcome: &mut HandlerOutcome,
     ) {
-        dropin::note_flush(self.server);
+        self.server.note_flush();
         if core.settings.shown.get("save").is_none_or(String::is_empty) {
             return;
         }
 
         core.record_save();
         if !self.is_nested
-            && let Some(slot) = dropin::save_after_flush(self.server, core.era(), outcome.wait)
+            && let Some(slot) = self.server.save_after_flush(core.era(), outcome.wait)
         {
             out.truncate(self.reply_at);
             outcome.pending = Some(Box::new(Pending::Task(slot)));
@@ -452,7 +451,7 @@ impl<'a> Call<'a> {
             }
             log_if_slow(server, core, session, spec, args, elapsed);
             let reply_len = out.len().saturating_sub(self.reply_at);
-            commandlog::log_if_large(server, session, spec, args, self.args_len, reply_len);
+            slowlog::log_if_large(server, session, spec, args, self.args_len, reply_len);
         }
         let is_shown = matches!(share, Share::Call | Share::Keys);
         if server.monitors.is_active() && session.should_count() && is_shown {
@@ -540,17 +539,9 @@ fn call_server_handler(
         };
     }
 
-    if let Some(handler) = commands::handler_of(spec) {
-        let mut exec = Exec::new(server, core, session);
-
-        let handler = if shards::is_request(exec.session, args) {
-            shards::serve
-        } else {
-            shards::handler_of(&exec, spec, args)
-                .or_else(|| dropin::handler_of(server, spec))
-                .unwrap_or(handler)
-        };
-        let needs_delivery = delivery::is_required(exec.core, spec, args);
+    let mut exec = Exec::new(server, core, session);
+    if let Some(handler) = server.handler_for(&exec, spec, args) {
+        let needs_delivery = server.needs_delivery(exec.core, spec, args);
         let result = handler(&mut exec, args, out);
         exec.session.execution.awaits_delivery |= needs_delivery && result.is_ok();
         let standbys = exec.acks.map(Pending::Standbys);
@@ -701,7 +692,7 @@ pub fn count_unblocked(
         tally::count(server, spec, elapsed, error.is_some());
         log_if_slow(server, core, session, spec, &args, elapsed);
         let args_len = args.iter().map(|a| a.len()).sum();
-        commandlog::log_if_large(server, session, spec, &args, args_len, delivery.reply.len());
+        slowlog::log_if_large(server, session, spec, &args, args_len, delivery.reply.len());
     }
 }
 
@@ -753,7 +744,7 @@ pub(crate) fn log_if_slow(
     let slow = core.settings.slowlog_slower_than_us;
     if slow >= 0 && micros as i64 >= slow {
         let max = core.settings.slowlog_len_max;
-        commandlog::record(&server.slowlog, max, session, spec, args, micros);
+        slowlog::record(&server.slowlog, max, session, spec, args, micros);
     }
 }
 
@@ -774,11 +765,4 @@ fn feed_monitors(server: &Server, session: &Session, spec: &Spec, args: Args<'_>
     server
         .monitors
         .broadcast(wall_us(), session.db, origin, shown);
-}
-
-/// Returns the wall clock in Unix microseconds, for display only.
-pub fn wall_us() -> u64 {
-    std::time::SystemTime::now()
-        .duration_since(std::time::UNIX_EPOCH)
-        .map_or(0, |d| d.as_micros() as u64)
 }

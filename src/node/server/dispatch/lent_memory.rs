@@ -28,7 +28,7 @@ pub(super) fn is_awaited(attempts: &mut Attempts) -> bool {
     attempts.loan_wait_start.is_some() && recall_for(attempts)
 }
 
-pub(super) fn postponed() -> DispatchResult {
+pub(crate) fn postponed() -> DispatchResult {
     DispatchResult::Postponed {
         until: Instant::now() + loan::POLL_INTERVAL,
         cause: Delay::Memory,

@@ -9,17 +9,19 @@ use std::time::Duration;
 use smallvec::SmallVec;
 use tokio::time::Instant;
 
-use pontoon_engine::command::table::{self, Control, Flags, Properties, Routing, Spec};
+use pontoon_engine::command::args::Cursor;
+use pontoon_engine::command::scan::ScanArgs;
+use pontoon_engine::command::table::{self, Categories, Control, Flags, Properties, Routing, Spec};
 use pontoon_engine::command::{Args, CommandError};
 use pontoon_engine::region::{self, visibility};
 use pontoon_engine::transactions::LOCKED;
 use pontoon_engine::transactions::queue::{self, Admission, Claim, Purpose};
 use pontoon_engine::{EngineState, indexes};
 use pontoon_keyspace::locks::{self, Locks, Mode};
+use pontoon_resp::glob;
 
 use super::{Action, Delay, DispatchResult, Request, Stop};
 use crate::Session;
-use crate::shards::{listing, search};
 
 /// How long a request waits for locks.
 const WAIT_MAX: Duration = Duration::from_secs(10);
@@ -90,7 +92,7 @@ impl Request<'_> {
     }
 
     /// Postpones the request until it can have `keys`, or refuses it after `limit`.
-    pub(super) fn await_keys(
+    pub(crate) fn await_keys(
         &mut self,
         keys: &[(&[u8], Mode)],
         purpose: Purpose,
@@ -103,7 +105,7 @@ impl Request<'_> {
 
 /// Runs a request on the intents that it must see at a standby region; see [`visibility`].
 #[cold]
-pub(super) fn with_preview(
+pub(crate) fn with_preview(
     core: &mut EngineState,
     session: &mut Session,
     spec: &Spec,
@@ -124,9 +126,9 @@ pub(crate) fn declares_all_keys(spec: &Spec) -> bool {
 }
 
 fn purpose_of(spec: &Spec) -> Purpose {
-    if spec.has_property(Properties::FLUSHES) || search::is_drop(spec) {
+    if spec.has_property(Properties::FLUSHES) || drops_index(spec) {
         Purpose::Flush
-    } else if listing::lists_keys(spec) || indexes::handles(spec) && spec.has(Flags::READONLY) {
+    } else if lists_keys(spec) || indexes::handles(spec) && spec.has(Flags::READONLY) {
         Purpose::Scan
     } else {
         Purpose::Use
@@ -199,8 +201,8 @@ pub(super) fn note_command(core: &mut EngineState, spec: &Spec, args: Args<'_>) 
     for (key, mode) in queue::keys_of(spec, args) {
         locks::note_access(&mut core.ks, key, mode, now_ms);
     }
-    if listing::lists_keys(spec) {
-        let name = locks::prefix_lock(listing::prefix(spec, args));
+    if lists_keys(spec) {
+        let name = locks::prefix_lock(listed_prefix(spec, args));
         locks::note_access(&mut core.ks, &name, Mode::Shared, now_ms);
     }
     !Locks::of(&core.ks).has_conflict()
@@ -239,4 +241,32 @@ pub(super) fn leave_queue(core: &mut EngineState, session: &mut Session, result:
         session.attempts.lock_wait_start = None;
         queue::leave(core, session.client.id);
     }
+}
+
+/// Whether a command lists or counts keys, as KEYS does.
+#[inline]
+pub(crate) fn lists_keys(spec: &Spec) -> bool {
+    spec.spans_all_shards() && spec.has(Flags::READONLY)
+}
+
+/// The bytes with which every key starts that the command can return.
+pub(crate) fn listed_prefix<'a>(spec: &Spec, args: Args<'a>) -> &'a [u8] {
+    let pattern = match spec.routing {
+        Routing::Scan => {
+            let options = ScanArgs::parse(Cursor::from(args, 2), true);
+            options.ok().and_then(|options| options.pattern)
+        }
+        _ => args.get(1).copied(),
+    };
+
+    let pattern = pattern.unwrap_or_default();
+    let literal = pattern
+        .iter()
+        .take_while(|byte| glob::is_literal(&[**byte]));
+    &pattern[..literal.count()]
+}
+
+/// Whether a command drops an index, and possibly its documents.
+pub(crate) fn drops_index(spec: &Spec) -> bool {
+    indexes::handles(spec) && spec.categories.contains(Categories::DANGEROUS)
 }

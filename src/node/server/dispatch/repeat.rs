@@ -9,6 +9,7 @@ use pontoon_engine::command::table::{Flags, Spec};
 use pontoon_engine::command::{self, Args};
 use pontoon_engine::{EngineState, indexes};
 
+use super::hooks::ShardHooks;
 use super::{Action, Request, Stop};
 
 /// The command of the previous request, if that passed all checks and may be repeated.
@@ -52,7 +53,7 @@ impl LastCommand {
             && spec.subcommands().is_empty();
         // The memory check also collects the invalidations of a client with CLIENT TRACKING.
         self.spec = (is_plain && !request.session.tracking.on).then_some(spec);
-        self.has_slot_rules = request.has_slot_rules();
+        self.has_slot_rules = request.server.has_slot_rules(request);
     }
 
     /// Runs those steps of [`Request::check`] that depend on the arguments or the data.
@@ -61,7 +62,7 @@ impl LastCommand {
         request.check_arity()?;
         request.check_acl()?;
         if self.has_slot_rules {
-            request.check_slot_is_served()?;
+            request.server.check_slots(request)?;
         }
 
         let flags = request.spec.flags;

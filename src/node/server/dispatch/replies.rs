@@ -17,7 +17,11 @@ use pontoon_resp::ReplyBuffer;
 
 use super::{DispatchResult, REPLIED, begin_transaction};
 use crate::session::ReplyMode;
-use crate::{Server, Session, invalidation, shards};
+use crate::{Server, Session, invalidation};
+
+/// A routed session's reply to an EXEC whose script has strayed. It still watches its keys.
+pub(crate) const STRAYED: CommandError =
+    CommandError::new("TRYAGAIN the transaction needs keys of other shards");
 
 /// Tells a client with CLIENT TRACKING which of its keys were evicted before its request ran.
 #[cold]
@@ -43,7 +47,7 @@ pub(super) fn report_evictions(
 
 /// Counts the `errors` in a reply, except those that a script has counted already.
 #[inline]
-pub(super) fn count_errors(server: &Server, session: &mut Session, errors: u64) {
+pub(crate) fn count_errors(server: &Server, session: &mut Session, errors: u64) {
     let uncounted = errors.saturating_sub(std::mem::take(&mut session.execution.errors_counted));
     if uncounted > 0 && !session.client.is_shard.load(Relaxed) {
         server.counters.errors.fetch_add(uncounted, Relaxed);
@@ -110,7 +114,7 @@ pub fn refuse(
     // Redis answers a rejected EXEC with EXECABORT, even outside MULTI.
     if spec.is_some_and(|spec| spec.control == Control::Exec) {
         session.multi = None;
-        if *error == shards::coordinator::STRAYED {
+        if *error == STRAYED {
             session.execution.errors_counted += 1;
             out.error(error.as_str());
             return REPLIED;

@@ -1,13 +1,10 @@
 //! The outcomes of dispatch. Each one tells the connection what to do next with the request.
 
-use std::sync::Arc;
 use std::time::Instant;
 
-use pontoon_engine::command::blocking::ReplySlot;
-use pontoon_engine::command::table::CommandId;
 use pontoon_engine::tiering::Readiness;
 
-use crate::shards::router::Start;
+use crate::session::Blocked;
 
 /// The outcome of dispatching a request. Unless it has replied or blocked, the request must be
 /// dispatched again.
@@ -38,35 +35,38 @@ pub enum DispatchResult {
     NeedsForwardingNode,
     /// The connection's router must send the request to other shards.
     NeedsOtherShards,
-    /// The connection's router must answer the request with the procedure that this creates.
-    NeedsProcedure(Start),
+    /// The connection's router must answer the request with a procedure.
+    NeedsProcedure(ProcedureKind),
     /// Another shard has routed the request here by an outdated map, and must route it again.
     Misrouted,
 }
 
 impl DispatchResult {
-    pub(crate) fn procedure(&self) -> Option<Start> {
+    pub(crate) fn procedure(&self) -> Option<ProcedureKind> {
         match self {
-            Self::NeedsProcedure(start) => Some(*start),
+            Self::NeedsProcedure(kind) => Some(*kind),
             _ => None,
         }
     }
 
     /// Whether the request was answered or has blocked, and so is not retried.
-    pub(super) fn is_accepted(&self) -> bool {
+    pub(crate) fn is_accepted(&self) -> bool {
         matches!(self, Self::Replied { .. } | Self::Blocked(_))
     }
 }
 
-/// The connection's handle on a blocked command.
-#[derive(Debug, Clone)]
-pub struct Blocked {
-    pub reply_slot: Arc<ReplySlot>,
-    pub command: CommandId,
-    /// 0 means no timeout.
-    pub timeout_ms: u64,
-    /// The reply waits for the commit of earlier writes even with `async` durability.
-    pub requires_commit: bool,
+/// The kinds of request that take several steps on other shards.
+#[derive(Debug, Clone, Copy)]
+pub enum ProcedureKind {
+    /// A command such as INFO, which reports on all shards.
+    Gather,
+    Search,
+    /// A WATCH that names a key of another shard.
+    Watch,
+    /// A blocking command with keys on several shards.
+    Wait,
+    /// A request that needs several shards at one moment.
+    Transaction,
 }
 
 /// Why a request is postponed.

@@ -37,20 +37,6 @@ const WAITED_TOO_LONG: CommandError = CommandError::new(
     "TRYAGAIN the search waited for a minute: send fewer at once, or make them more selective",
 );
 
-/// The outcome of the earlier attempts of a search.
-#[derive(Debug, Clone, Copy, Default)]
-pub(crate) struct SearchProgress {
-    pub(crate) waiting_since: Option<Instant>,
-    is_slow: bool,
-    is_continued: bool,
-}
-
-impl SearchProgress {
-    pub(crate) fn is_waiting(self) -> bool {
-        self.waiting_since.is_some()
-    }
-}
-
 impl Request<'_> {
     /// Postpones a search whose turn has not come, and a write while indexing is far behind. A
     /// search that has waited for too long is refused.
@@ -98,7 +84,7 @@ fn must_delay_write(core: &EngineState, session: &Session, flags: Flags, args: A
 
 /// Whether a command is a round of a search on all shards, and so has one more argument. A router
 /// sends a search command in no other form; see `shards::search`.
-pub(super) fn is_round(session: &Session, spec: &Spec) -> bool {
+pub(crate) fn is_round(session: &Session, spec: &Spec) -> bool {
     indexes::handles(spec) && session.client.is_routed() && !session.execution.is_nested
 }
 

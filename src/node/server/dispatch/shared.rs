@@ -7,20 +7,17 @@
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Instant;
 
-use pontoon_engine::EngineState;
 use pontoon_engine::command::Args;
 use pontoon_engine::command::table::{self, Spec};
-use pontoon_engine::shard::check_database;
 use pontoon_engine::shared::{self, Read, SharedGuard};
 use pontoon_keyspace::hints::Hint;
-use pontoon_keyspace::shard::Ownership;
 use pontoon_resp::ReplyBuffer;
 
-use super::{is_restricted, log_if_slow, slots, tally};
-use crate::commands::commandlog;
-use crate::dropin::renames::{self, Meaning};
+use super::hooks::{DropinHooks, ShardHooks};
+use super::renames::Meaning;
+use super::{is_restricted, log_if_slow, renames};
 use crate::session::ReplyMode;
-use crate::shards::{self, survey};
+use crate::stats::{slowlog, tally};
 use crate::{Server, Session};
 
 /// Finds the commands of consecutive requests, which usually have the same one.
@@ -55,63 +52,19 @@ pub(crate) fn admits(server: &Server, session: &Session) -> bool {
         && !(session.tracking.on || session.monitor || session.replication.is_replica)
         && !(session.attempts.is_repeated || session.attempts.is_further_part)
         && !(session.closing || session.client.is_shard.load(Relaxed))
-        && !crate::dropin::waiting::restricts(server, session);
+        && !server.awaits_group(session);
 
     is_ordinary && !server.monitors.is_active() && server.live.sleep_deadline().is_none()
 }
 
 /// Which keys a session may read at this node.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum SlotRule {
+pub(crate) enum SlotRule {
     Any,
     /// Those in the slots of this shard.
     Owned,
     /// Those in any one slot of this node, as in Redis Cluster.
     Single,
-}
-
-impl SlotRule {
-    /// Returns `None` if `Request::check_slot_is_served` has more to decide than this rule.
-    #[inline]
-    fn of(server: &Server, core: &EngineState, session: &Session) -> Option<SlotRule> {
-        let is_cluster_client = shards::speaks_cluster(server, session);
-        if is_cluster_client && session.client.is_guest.load(Relaxed) {
-            return None;
-        }
-
-        let Some(own) = Ownership::of(&core.ks.system) else {
-            let needs_map = server
-                .live
-                .shards()
-                .is_some_and(|shards| shards.needs_map());
-            return match is_cluster_client {
-                _ if needs_map || survey::running(server).is_some() => None,
-                true => Some(SlotRule::Single),
-                false => Some(SlotRule::Any),
-            };
-        };
-
-        let routed_by = session.client.routed_by.load(Relaxed);
-        let is_settled = server.live.shards.get()?.serves_by(core, own)
-            && !own.is_moving()
-            && (routed_by == 0 || routed_by == own.map.version)
-            && (session.db == 0 || check_database(&core.ks, session.db).is_ok());
-        match is_cluster_client {
-            _ if !is_settled => None,
-            true => Some(SlotRule::Single),
-            false => Some(SlotRule::Owned),
-        }
-    }
-
-    #[inline]
-    fn allows(self, core: &EngineState, mut slots: impl Iterator<Item = u16>) -> bool {
-        let own = Ownership::of(&core.ks.system);
-        let mut first = None;
-        slots.all(|slot| {
-            own.is_none_or(|own| own.owns(slot))
-                && (self == SlotRule::Owned || *first.get_or_insert(slot) == slot)
-        })
-    }
 }
 
 /// A request whose command [`ReadFinder`] has found.
@@ -144,7 +97,7 @@ impl<'a> Reader<'a> {
 
         Some(Reader {
             server,
-            slot_rule: SlotRule::of(server, &core, session)?,
+            slot_rule: server.slot_rule(&core, session)?,
             now: core.locked_at,
             core,
         })
@@ -180,7 +133,7 @@ impl<'a> Reader<'a> {
 
         let args_len = args.iter().map(|arg| arg.len()).sum();
         let reply_len = out.len() - reply_at;
-        commandlog::log_if_large(self.server, session, spec, args, args_len, reply_len);
+        slowlog::log_if_large(self.server, session, spec, args, args_len, reply_len);
         true
     }
 
@@ -203,11 +156,8 @@ impl<'a> Reader<'a> {
             return false;
         }
 
-        match (self.slot_rule, request.slot) {
-            (SlotRule::Any, _) => true,
-            (rule, Some(slot)) => rule.allows(&self.core, [slot].into_iter()),
-            (rule, None) => rule.allows(&self.core, slots::of_keys(spec, args)),
-        }
+        let rule = self.slot_rule;
+        rule == SlotRule::Any || self.server.allows_slots(rule, &self.core, request)
     }
 
     /// Whether the lock must be released before the next read.

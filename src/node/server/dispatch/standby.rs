@@ -10,18 +10,26 @@ use pontoon_engine::region::visibility;
 use pontoon_engine::{Role, indexes};
 use pontoon_resp::slot;
 
+use super::hooks::DropinHooks;
 use super::{DispatchResult, Request, Stop, refuse_with};
-use crate::{Server, Session, dropin};
+use crate::hooks::ShardMembership;
+use crate::{Server, Session};
+
+impl Server {
+    /// Whether standbys answer `-MOVED`. With shards, clients know only the stable endpoints, so
+    /// standbys forward.
+    pub(crate) fn standbys_redirect(&self) -> bool {
+        self.live.redirects() && !self.has_shards()
+    }
+}
 
 impl Request<'_> {
     /// Succeeds if the command can run now on this node, which is not the primary.
     pub(super) fn route_at_standby(&mut self) -> Result<(), Stop> {
-        if self.core.role == Role::Loading
-            || dropin::is_local_command(self.server, self.spec, self.args)
-        {
+        if self.core.role == Role::Loading || self.server.is_about_process(self.spec, self.args) {
             return Ok(());
         }
-        if dropin::waiting::restricts(self.server, self.session) {
+        if self.server.awaits_group(self.session) {
             // Most clients give up after WRONGPASS, although the group may know these credentials.
             let is_refused = self.is_failed_login()?;
             return refuse_with(is_refused.then_some(CommandError::LOADING));
@@ -30,7 +38,7 @@ impl Request<'_> {
             return self.route_local_command();
         }
 
-        if self.server.live.standbys_redirect() && self.spec.has(Flags::PUBSUB) {
+        if self.server.standbys_redirect() && self.spec.has(Flags::PUBSUB) {
             return self.route_pubsub_in_cluster();
         }
 
@@ -108,7 +116,7 @@ impl Request<'_> {
     /// Forwards the session or, in redirect mode, replies with `-MOVED` if the primary is known.
     fn send_to_primary(&self) -> Stop {
         let forward = Stop::Retry(DispatchResult::NeedsPrimary);
-        if !self.server.live.standbys_redirect() || self.session.client.is_http() {
+        if !self.server.standbys_redirect() || self.session.client.is_http() {
             return forward;
         }
         let view = self.server.view.borrow();
@@ -137,7 +145,7 @@ fn is_plain_read(spec: &Spec) -> bool {
 /// and admin sessions, in redirect mode, for handshake commands such as AUTH, and while no other
 /// node is known to be the primary.
 fn should_forward(server: &Server, session: &Session, spec: &Spec) -> bool {
-    let stays_here = session.readonly || session.login.is_admin || server.live.standbys_redirect();
+    let stays_here = session.readonly || session.login.is_admin || server.standbys_redirect();
     let view = server.view.borrow();
     let has_other_primary = view.leader.as_ref().is_some_and(|l| l.id != view.node_id);
     !stays_here && has_other_primary && !spec.has_property(Properties::HANDSHAKE)

@@ -14,10 +14,10 @@ use pontoon_engine::command::table::{self, Control, Flags};
 use pontoon_engine::tiering::{self, NamedKey, Readiness, named_keys};
 use pontoon_resp::number::parse_u64;
 
+use super::hooks::ShardHooks;
 use super::{Delay, Request, Stop, postpone};
+use crate::Session;
 use crate::session::Multi;
-use crate::shards::participant;
-use crate::{Session, shards};
 
 /// How soon a request is tried again if nothing will wake it.
 const BUSY_RETRY_INTERVAL: Duration = Duration::from_millis(2);
@@ -28,7 +28,7 @@ const DISK_RETRY_INTERVAL: Duration = Duration::from_millis(50);
 /// The largest queue of a transaction that may still finish on a disk that has just filled up.
 const FINISHING_TRANSACTION_BYTES_MAX: usize = 256 * 1024;
 
-type NamedKeys<'a> = SmallVec<[NamedKey<'a>; 4]>;
+pub(crate) type NamedKeys<'a> = SmallVec<[NamedKey<'a>; 4]>;
 
 impl Request<'_> {
     /// The state of the disk that applies to this request.
@@ -70,7 +70,7 @@ impl Request<'_> {
 
     /// Postpones a request whose values are on disk, and a write while memory is overfull.
     #[inline]
-    pub(super) fn await_cold_values(&mut self, flags: Flags) -> Result<(), Stop> {
+    pub(crate) fn await_cold_values(&mut self, flags: Flags) -> Result<(), Stop> {
         // A slow script has had its values read once already, and would lose its thread by waiting.
         if !tiering::may_have_cold_keys(self.core)
             || self.session.execution.script_deadline.is_some()
@@ -81,14 +81,10 @@ impl Request<'_> {
         let session = &*self.session;
         let keys = match &session.multi {
             Some(multi) if self.spec.control == Control::Exec => queued_keys(multi, session.db),
-            _ if shards::is_request(session, self.args) => {
-                tiering::mutated_keys(shards::imported_mutations(session, self.args)).collect()
+            _ => {
+                let internal = self.server.internal_keys(session, self.args);
+                internal.unwrap_or_else(|| named_keys(session.db, self.spec, self.args).collect())
             }
-            _ if participant::is_request(session, self.args) => {
-                let step = participant::step_of(session, self.args);
-                step.iter().flat_map(|step| step.named_keys()).collect()
-            }
-            _ => named_keys(session.db, self.spec, self.args).collect(),
         };
         // The flags that a script declares do not say that it is a script.
         let flags = flags.union(self.spec.flags);

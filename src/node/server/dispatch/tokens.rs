@@ -5,10 +5,9 @@ use std::time::{Duration, Instant};
 
 use pontoon_engine::command::table::{Flags, Properties};
 
+use super::hooks::CommandHooks;
 use super::{Delay, Request, Stop, postpone};
-use crate::commands::config::revocations;
-use crate::commands::connection::{self, TOKEN_IN_MULTI};
-use crate::logins::{documents, tokens};
+use crate::logins::{self, TOKEN_IN_MULTI, documents, tokens};
 
 const PARSE_POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// After this time CONFIG SET parses the values itself, because others may have displaced the results.
@@ -20,7 +19,7 @@ impl Request<'_> {
         if !self.spec.has(Flags::NO_AUTH) {
             return Ok(());
         }
-        let Some((name, secret)) = connection::credentials(self.spec.full_name, self.args) else {
+        let Some((name, secret)) = logins::credentials(self.spec.full_name, self.args) else {
             return Ok(());
         };
 
@@ -50,14 +49,16 @@ impl Request<'_> {
 
         let pairs = self.args.chunks_exact(2).skip(1);
         let pending = pairs.filter(|pair| documents::is_pending(pair[0], pair[1], is_first));
-        let is_merging = revocations::is_pending(self.core, self.args, is_first);
+        let is_merging = self
+            .server
+            .awaits_revocations(self.core, self.args, is_first);
         let waits = (pending.count() > 0 || is_merging) && is_in_time;
         postpone(Delay::Token, waits.then(|| now + PARSE_POLL_INTERVAL))
     }
 
     /// Whether the request is a login that this node's users and rules refuse.
     pub(super) fn is_failed_login(&mut self) -> Result<bool, Stop> {
-        let Some((name, secret)) = connection::credentials(self.spec.full_name, self.args) else {
+        let Some((name, secret)) = logins::credentials(self.spec.full_name, self.args) else {
             return Ok(false);
         };
         self.await_token(self.session.multi.is_some())?;

@@ -13,9 +13,9 @@ use pontoon_engine::command::{Args, CommandError, args};
 use pontoon_engine::command_log;
 use pontoon_resp::ReplyBuffer;
 
-use super::{Job, Process, process_of, renames};
+use super::{Job, Process, process_of};
 use crate::clients::Client;
-use crate::dispatch::{Exec, Handler};
+use crate::dispatch::{Exec, Handler, renames};
 use crate::scripts::busy;
 use crate::{Server, Session, forward};
 

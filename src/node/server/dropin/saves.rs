@@ -140,15 +140,6 @@ pub(crate) fn check_files(server: &Server, spec: &Spec, flags: Flags) -> Option<
     process.saves().refusal().filter(|_| applies)
 }
 
-/// Lets the process save after FLUSHALL, and delete its copies of the data.
-#[cold]
-pub(crate) fn note_flush(server: &Server) {
-    if let Some(process) = process_of(server) {
-        process.update_saves(|saves| saves.is_flushed = true);
-        process.needs_review.notify_one();
-    }
-}
-
 /// Lets the process replace its files after a replica's full sync. Like Redis, a server with save
 /// points has the copy on disk before its link is up, so this calls `wait` until the save has ended.
 pub(crate) fn save_full_sync(

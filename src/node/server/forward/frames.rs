@@ -20,7 +20,7 @@ use pontoon_resp::Proto;
 
 use super::{Capabilities, Preamble};
 use crate::Session;
-use crate::conn::shrink_if_empty;
+use crate::clients::footprint::shrink_if_empty;
 use crate::limits::{FORWARD_FRAME_LEN_MAX, SESSION_STATE_LEN_MAX, UNANSWERED_BYTES_MAX};
 
 /// The frame types. A frame starts with its type and its payload's length, a big-endian `u32`.

@@ -20,10 +20,9 @@ use pontoon_net::link::{self, Link};
 use pontoon_net::socket::{Account, Registration};
 use pontoon_net::transport::{BoxFuture, Stream};
 
-use super::Dial;
-use crate::Server;
 use crate::clients::footprint::CONNECTION_BYTES;
 use crate::limits::PRIMARY_CONNECT_TIMEOUT;
+use crate::{Dial, Server};
 
 /// The first message of a link. The receiver compares it byte for byte.
 pub(super) const GREETING: &[u8] = br#"{"link":1,"disconnect":0,"addr":"","framed":true}"#;

@@ -27,8 +27,7 @@ use super::frames::{Frame, FrameReader, ReadLen, SessionState};
 use super::retry::{self, BlockedRead};
 use super::{Capabilities, Preamble};
 use crate::clients::Client;
-use crate::clients::footprint::TLS_BACKLOG_BYTES;
-use crate::conn::shrink_if_empty;
+use crate::clients::footprint::{TLS_BACKLOG_BYTES, shrink_if_empty};
 use crate::limits::UNANSWERED_BYTES_MAX;
 use crate::{Server, dropin, presence};
 

@@ -28,7 +28,7 @@ use super::pipe::Pipe;
 use super::socket::Socket;
 use super::{ClientStream, Phase, refuse, request};
 use crate::clients::Client;
-use crate::conn::Conn;
+use crate::hooks::ConnectionLoop;
 use crate::limits::{HTTP_HEAD_LEN_MAX, HTTP_RECEIVE_TIMEOUT, HTTP_REPLY_TIMEOUT};
 use crate::shards::guests;
 use crate::{Server, Session, forward};
@@ -104,7 +104,7 @@ pub(crate) async fn serve(
     let account = Account::current().unwrap_or_default();
     // The memory guard would reset a connection with a large queue, and the SDK repeat its request.
     account.limit_unsent(UNSENT_BYTES_MAX);
-    let running = account.scope(Conn::open(session_end, server, session).run());
+    let running = account.scope(server.run_session(session_end, session));
     let mut session_task = tokio::task::spawn_local(running);
 
     serve_requests(stream, first_bytes, &connection, &mut session_task).await;
@@ -241,8 +241,7 @@ impl Connection {
     pub(super) fn abandon_request(&self) {
         self.client.kill();
         self.server
-            .clients
-            .http
+            .http_clients
             .unknown_outcomes
             .fetch_add(1, Relaxed);
     }
@@ -276,7 +275,7 @@ impl Connection {
 
     /// Keeps `phase` current, and never returns.
     async fn follow_phase(&self) {
-        let mut phases = self.server.clients.http.phase.subscribe();
+        let mut phases = self.server.http_clients.phase.subscribe();
         loop {
             self.phase.set(*phases.borrow_and_update());
             if phases.changed().await.is_err() {
@@ -336,7 +335,7 @@ impl Connection {
         if !engine.leading() || engine.lease_valid() {
             self.available_at.set(now);
         }
-        let outage_timeout = match self.server.live.shards() {
+        let outage_timeout = match self.server.shards() {
             Some(_) => SHARD_OUTAGE_TIMEOUT,
             None => OUTAGE_TIMEOUT,
         };

@@ -46,7 +46,7 @@ pub(super) async fn answer(
     if !connection.takes_requests() {
         return Err(Failure::NotStarted);
     }
-    let counters = &connection.server.clients.http;
+    let counters = &connection.server.http_clients;
     counters.requests.fetch_add(1, Relaxed);
 
     let (head, body) = request.into_parts();
@@ -99,7 +99,7 @@ async fn run(connection: &Connection, head: &Parts, body: Incoming) -> Result<Re
         return Err(Failure::Method);
     }
     login::authenticate(connection, head).await?;
-    if live.redirects() && live.shards().is_some() {
+    if live.redirects() && connection.server.shards().is_some() {
         return Err(Failure::Redirects);
     }
 

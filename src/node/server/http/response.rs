@@ -77,7 +77,7 @@ impl Replies {
     /// Returns whether this response may collect more. Without a common limit, many large pipelines
     /// would get their clients evicted.
     fn reserve_large_buffer(&mut self, connection: &Connection) -> bool {
-        let shared = &connection.server.clients.http.large_buffers;
+        let shared = &connection.server.http_clients.large_buffers;
         let bytes_max = memory::share_of_plan(HTTP_PIPELINE_BUFFERS_SHARE).unwrap_or(usize::MAX);
         // A buffer doubles as it grows.
         let count_max = (bytes_max / (2 * HTTP_PIPELINE_BUFFER_MAX)).max(1);

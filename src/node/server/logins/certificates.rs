@@ -23,6 +23,7 @@ use pontoon_net::tls::{Identity, files, provider};
 use super::documents::{AUTHORITIES, REVOCATIONS};
 use super::{AUTH_CLIENTS, CLIENT_CA, CLIENT_CRL, Settings, USER_FIELD, now_s};
 use crate::clients::Client;
+use crate::hooks::ShardMembership;
 use crate::tls_policy::Versions;
 use crate::{Server, Session, authorize, staleness};
 
@@ -269,8 +270,7 @@ impl ClientCertVerifier for HandshakeVerifier {
 /// passes the handshake, but signs no user in.
 fn is_admin(server: &Server, policy: &Policy, chain: &[CertificateDer<'_>]) -> bool {
     let mut clusters = vec![server.view.borrow().cluster_id.clone()];
-    if let Some(shards) = server.live.shards() {
-        let directory = shards.directory();
+    if let Some(directory) = server.shard_directory() {
         clusters.extend(
             directory
                 .shards

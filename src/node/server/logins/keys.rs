@@ -26,8 +26,8 @@ use pontoon_login::{KeySource, Rules};
 
 use super::documents::RULES;
 use super::{Settings, TOKEN_RULES};
-use crate::commands::config;
-use crate::{Server, shards};
+use crate::hooks::ShardMembership;
+use crate::{Server, runtime_config};
 
 /// The entry among the settings that holds the keys, as JSON. CONFIG does not offer it.
 const STORED: &str = "token-keys";
@@ -236,8 +236,8 @@ async fn store(server: &Server) -> bool {
     };
 
     let mut core = server.engine.locked().await;
-    if !region::is_standby(&core) && shards::holds_rules(server) {
-        config::store_entry(&mut core, STORED, &text);
+    if !region::is_standby(&core) && server.holds_rules() {
+        runtime_config::store_entry(&mut core, STORED, &text);
     }
     false
 }

@@ -12,15 +12,22 @@ use hashbrown::HashMap;
 use pontoon_resp::glob;
 
 use super::{Kind, Maps, PubSub, State, Subscribers};
-use crate::shards::feed::Feed;
 
 /// The number of one shard's subscribers for each name, by [`Kind`].
 type Counts = [HashMap<Bytes, usize>; 3];
 
+/// Takes this node's numbers of subscribers to another shard.
+pub(crate) trait CountFeed: Send + Sync {
+    /// Replaces the queued counts with all `counts`.
+    fn restart(&self, counts: &mut dyn Iterator<Item = (Kind, Bytes, usize)>);
+
+    fn push_count(&self, kind: Kind, name: Bytes, count: usize);
+}
+
 #[derive(Default)]
 pub(super) struct Census {
     remote: BTreeMap<u16, Counts>,
-    feeds: BTreeMap<u16, Arc<Feed>>,
+    feeds: BTreeMap<u16, Arc<dyn CountFeed>>,
 }
 
 impl Census {
@@ -60,15 +67,15 @@ fn kind_of(sharded: bool) -> Kind {
 
 impl PubSub {
     /// Gives `feed` all counts of this node, and their changes from now on.
-    pub(crate) fn start_feed(&self, shard: u16, feed: &Arc<Feed>) {
+    pub(crate) fn start_feed(&self, shard: u16, feed: Arc<dyn CountFeed>) {
         let State {
             current, census, ..
         } = &mut *self.state.lock();
         let counts = current.all();
         feed.restart(
-            counts.map(|(kind, name, subscribers)| (kind, name.clone(), subscribers.len())),
+            &mut counts.map(|(kind, name, subscribers)| (kind, name.clone(), subscribers.len())),
         );
-        census.feeds.insert(shard, feed.clone());
+        census.feeds.insert(shard, feed);
     }
 
     pub(crate) fn stop_feed(&self, shard: u16) {

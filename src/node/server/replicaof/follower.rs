@@ -29,8 +29,8 @@ use pontoon_resp::{Proto, ReplyBuffer};
 
 use super::guard::{EngineAccess, NO_MEMORY, POLL_INTERVAL, to_anyhow};
 use super::{COPYING_ROW, OFFSET_ROW, State, UNAPPLIED_ROW, Unapplied, own_group};
+use crate::dispatch::renames::{self, Meaning};
 use crate::dropin::local;
-use crate::dropin::renames::{self, Meaning};
 use crate::limits::{FOLLOW_BATCH_CHANGES, FOLLOW_PAUSE, FOLLOW_PAUSE_MAX, SCRIPT_RUN_MAX};
 use crate::{Session, dispatch};
 

@@ -12,19 +12,13 @@ use super::Replicas;
 use super::link::POLL_INTERVAL;
 use super::replica::Ack;
 use crate::commands::config::shown;
+use crate::hooks::ReplicaAcks;
+use crate::wait::Mark;
 use crate::{Server, wait};
 
 const GETACK: &[u8] = b"*3\r\n$8\r\nREPLCONF\r\n$6\r\nGETACK\r\n$1\r\n*\r\n";
 /// The default of min-replicas-max-lag, in seconds.
 const LAG_DEFAULT: u64 = 10;
-
-/// The end of a write in the replication stream.
-#[derive(Debug, Clone, Copy)]
-pub struct Mark {
-    /// The number of the stream. The replicas of a later one have the write in their copies.
-    stream: u64,
-    offset: u64,
-}
 
 impl Replicas {
     /// Records a replica's REPLCONF ACK. `synced` is the offset up to which its AOF is on disk.
@@ -36,53 +30,52 @@ impl Replicas {
         }
     }
 
-    /// Returns the end of the last committed write.
-    pub(crate) fn last_write(&self) -> Mark {
-        let stream = self.stream.lock();
-        Mark {
-            stream: stream.number,
-            offset: stream.written,
-        }
-    }
-
     /// Counts the online replicas whose last acknowledgement `matches`.
     fn count(&self, matches: impl Fn(&Ack) -> bool) -> usize {
         let all = self.all.lock();
         let acks = all.values().filter_map(|replica| replica.online_ack());
         acks.filter(matches).count()
     }
+}
 
-    /// Counts the replicas that have the writes up to `mark`, in their AOF if `on_disk` is set.
-    pub(crate) fn count_reached(&self, mark: Mark, on_disk: bool) -> usize {
+impl ReplicaAcks for Server {
+    fn last_write(&self) -> Mark {
+        let stream = self.replicas.stream.lock();
+        Mark {
+            stream: stream.number,
+            offset: stream.written,
+        }
+    }
+
+    fn count_reached(&self, mark: Mark, on_disk: bool) -> usize {
         let offset = {
-            let stream = self.stream.lock();
+            let stream = self.replicas.stream.lock();
             if stream.number == mark.stream {
                 mark.offset
             } else {
                 stream.start
             }
         };
-        self.count(|ack| offset <= if on_disk { ack.synced } else { ack.offset })
+        self.replicas
+            .count(|ack| offset <= if on_disk { ack.synced } else { ack.offset })
     }
 
-    /// Counts the replicas that have acknowledged anything within min-replicas-max-lag.
-    pub(crate) fn count_healthy(&self, core: &EngineState) -> usize {
+    fn count_healthy(&self, core: &EngineState) -> usize {
         let lag = core.settings.shown.get("min-replicas-max-lag");
         let lag = lag.and_then(|text| text.parse().ok());
-        self.count(|ack| ack.at.elapsed().as_secs() <= lag.unwrap_or(LAG_DEFAULT))
+        self.replicas
+            .count(|ack| ack.at.elapsed().as_secs() <= lag.unwrap_or(LAG_DEFAULT))
     }
 
-    /// Asks the replicas to acknowledge now, unless they have been asked since `mark`. They would
-    /// otherwise do so only once a second.
-    pub(crate) fn request_acks(&self, core: &mut EngineState, mark: Mark) {
-        let mut stream = self.stream.lock();
+    fn request_acks(&self, core: &mut EngineState, mark: Mark) {
+        let mut stream = self.replicas.stream.lock();
         if stream.number != mark.stream || stream.asked >= mark.offset {
             return;
         }
         stream.asked = stream.offset;
         drop(stream);
 
-        self.send_to_all(core, GETACK);
+        self.replicas.send_to_all(core, GETACK);
     }
 }
 
@@ -107,7 +100,7 @@ pub async fn serve_wait_commands(server: Weak<Server>) {
 /// passes first. Clients must be paused.
 pub async fn wait_for_replicas(server: &Server, timeout: Duration) -> bool {
     let waiting = async {
-        while !have_all_writes(&server.replicas, &mut *server.engine.locked().await) {
+        while !have_all_writes(server, &mut *server.engine.locked().await) {
             tokio::time::sleep(POLL_INTERVAL).await;
         }
     };
@@ -134,15 +127,16 @@ pub async fn wait_for_replicas_at_shutdown(server: &Server) {
     }
 }
 
-fn have_all_writes(replicas: &Replicas, core: &mut EngineState) -> bool {
+fn have_all_writes(server: &Server, core: &mut EngineState) -> bool {
+    let replicas = &server.replicas;
     if core.gate.all() != 0 {
         return replicas.count(|_| true) == 0;
     }
 
-    let mark = replicas.last_write();
+    let mark = server.last_write();
     let is_lagging = replicas.count(|ack| ack.offset < mark.offset) > 0;
     if is_lagging {
-        replicas.request_acks(core, mark);
+        server.request_acks(core, mark);
     }
     !is_lagging
 }

@@ -6,28 +6,12 @@
 use pontoon_keyspace::rdb::target::{Features, Loader, REDIS_5, Target};
 use pontoon_keyspace::rdb::{self, Dialect};
 
+use crate::clients::ReplicaCapabilities;
+
 /// The first release of Valkey with expiring hash fields.
 const VALKEY_FIELD_EXPIRY: (u8, u8) = (9, 0);
 /// The first release of Valkey that packs every stream element in the new way.
 const VALKEY_UNPADDED: (u8, u8) = (9, 1);
-
-/// The capabilities that a client announced with REPLCONF.
-#[derive(Debug, Clone, Copy, Default)]
-pub(crate) struct ReplicaCapabilities {
-    /// `capa eof`: the client accepts a copy whose length is not known in advance.
-    pub eof: bool,
-    /// `capa pontoon`: the client is Pontoon, which can load every RDB format that this node
-    /// writes.
-    pub pontoon: bool,
-    /// `capa joined`: the copy is a part of a file with all shards.
-    pub joined: bool,
-    /// `capa exact`: the client prefers a newer format to the loss of released stream entries.
-    pub exact: bool,
-    /// `capa rdb-channel-repl`, which Redis 8.0 and later send.
-    pub redis_8: bool,
-    /// The major and minor version from REPLCONF VERSION, which only Valkey sends.
-    pub valkey: Option<(u8, u8)>,
-}
 
 /// The replica cannot load any RDB format that can represent the data.
 #[derive(Debug, thiserror::Error)]

@@ -34,13 +34,14 @@ use pontoon_keyspace::transactions::Ticket;
 
 use super::dump::{Dump, Format, Output, RDB_END_LEN};
 use super::forked::ForkedCopy;
-use super::format::{Recipient, ReplicaCapabilities};
+use super::format::Recipient;
 use super::link::{Link, POLL_INTERVAL};
 use super::replica::{Replica, State};
 use super::scratch::Scratch;
 use super::source::{Checkpoints, Forks};
 use super::{confirming_batch, copy_failed, memory};
 use crate::Server;
+use crate::clients::ReplicaCapabilities;
 use crate::limits::{REPLICA_COPIES_MAX, REPLICA_SORT_MAX, REPLICAS_MAX};
 
 /// How long a client has to read an error reply before it is disconnected.

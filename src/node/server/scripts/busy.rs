@@ -7,8 +7,8 @@ use pontoon_engine::command::table::{self, Control, Flags};
 use pontoon_engine::command::{Args, CommandError};
 use pontoon_resp::ReplyBuffer;
 
-use crate::commands::functions;
-use crate::dropin::renames::{self, Meaning};
+use super::functions;
+use crate::dispatch::renames::{self, Meaning};
 use crate::{Server, Session, authorize, dispatch};
 
 /// Returns the time from which other clients' requests get a BUSY error. Returns `None` if

@@ -12,10 +12,12 @@ use pontoon_script::{Ended, Run, Script, ScriptFlags, seed_random};
 use super::host::Caller;
 use super::program::Program;
 use super::seeds::{self, Seed};
-use crate::dispatch::{Abort, Exec, slots, wall_us};
+use crate::dispatch::{Abort, Exec};
 use crate::limits::SCRIPT_INLINE_MAX;
 use crate::replicaof;
 use crate::shards::participant::wire::Purpose;
+use crate::shards::slots;
+use crate::stats::wall_us;
 
 const OOM_FLAG: CommandError = CommandError::new(
     "OOM allow-oom flag is not set on the script, can not run it when used memory > 'maxmemory'",

@@ -22,12 +22,12 @@ use pontoon_script::{Host, ScriptFlags};
 
 use super::caller::{Plan, with_script_session};
 use super::seeds::{self, Seed};
-use crate::dispatch::{self, Abort, Exec, slots};
-use crate::dropin::renames::{self, Meaning};
+use crate::dispatch::renames::{self, Meaning};
+use crate::dispatch::{self, Abort, Exec, locks};
 use crate::limits::SCRIPT_CALL_REPLY_MAX;
 use crate::shards::coordinator::undeclared;
 use crate::shards::participant::wire::{Purpose, ScriptCall};
-use crate::shards::{self, listing, survey};
+use crate::shards::{self, listing, slots, survey};
 use crate::{authorize, replicaof};
 
 pub(crate) const KILLED: CommandError =
@@ -246,7 +246,7 @@ impl<'a, 'b> Caller<'a, 'b> {
         if spec.spans_all_shards()
             && !spec.has_property(table::Properties::AWAITS_STANDBYS)
             && !shards::speaks_cluster(server, self.exec.session)
-            && (is_confined || !listing::lists_keys(spec))
+            && (is_confined || !locks::lists_keys(spec))
         {
             if shards::has_slots(server, self.exec.core) {
                 return Err(slots::ALL_SHARDS);
@@ -279,7 +279,7 @@ impl<'a, 'b> Caller<'a, 'b> {
         let keys = table::keys(spec, args);
         let is_local = keys.iter().all(|key| own.owns(slot::of(args[key.at])))
             && !undeclared::has_wide_patterns(spec, args)
-            && (!listing::lists_keys(spec)
+            && (!locks::lists_keys(spec)
                 || listing::only_shard(&own.map, spec, args) == Some(own.number));
         if exec.abort.is_none() && !is_local {
             exec.abort = Some(Abort::Strayed);

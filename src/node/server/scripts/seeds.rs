@@ -10,7 +10,8 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use pontoon_keyspace::shard::Ownership;
 
-use crate::dispatch::{Exec, slots};
+use crate::dispatch::Exec;
+use crate::shards::slots;
 
 /// The most seeds that wait for their coordinators. A new one replaces the one at its position.
 const KEPT_MAX: usize = 4096;
@@ -56,8 +57,8 @@ pub(super) fn of_next_script(exec: &mut Exec<'_>) -> Option<Seed> {
     }
 
     let attempts = &mut exec.session.attempts;
-    let number = attempts.scripts;
-    attempts.scripts += 1;
+    let number = attempts.scripts_run;
+    attempts.scripts_run += 1;
     let seed = attempts.seed.get_or_insert_with(|| Seed(rand::random()));
     Some(seed.of_script(number))
 }

@@ -39,6 +39,7 @@ use self::transaction::Transaction;
 use self::undeclared::Strays;
 use super::participant::wire;
 use super::router::{self, Caller, Failure, Procedure, RoutedSession};
+use crate::dispatch::STRAYED;
 use crate::{Session, dispatch};
 
 /// How long a request is tried again after conflicts, and the longest pause between attempts.
@@ -51,9 +52,6 @@ const LARGE_REQUEST_KEYS: usize = 4096;
 const CONFLICT: CommandError = CommandError::new(
     "TRYAGAIN other transactions have kept the keys locked for 10 seconds; nothing was changed",
 );
-/// A routed session's reply to an EXEC whose script has strayed. It still watches its keys.
-pub(crate) const STRAYED: CommandError =
-    CommandError::new("TRYAGAIN the transaction needs keys of other shards");
 
 #[derive(Default)]
 pub(crate) struct State {

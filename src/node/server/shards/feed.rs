@@ -29,7 +29,7 @@ use super::link::{Link, RETRY_INTERVAL};
 use super::messages::{HEARTBEAT_INTERVAL, REQUEST_BYTES, STALL_MAX, outbox_bytes_max};
 use crate::clients::{Client, shard_of};
 use crate::invalidation;
-use crate::pubsub::Kind;
+use crate::pubsub::{CountFeed, Kind};
 
 /// The tags of a [`FeedItem`]. That of a count is its [`Kind`].
 const START: u8 = b's';
@@ -154,12 +154,17 @@ impl Feed {
         self.added.notify_one();
     }
 
-    pub(crate) fn push_count(&self, kind: Kind, name: Bytes, count: usize) {
-        self.push(Item::Count(kind, name, count));
+    fn put_back(&self, items: Vec<Item>) {
+        let mut queue = self.queue.lock();
+        for item in items.into_iter().rev() {
+            queue.bytes += item.bytes();
+            queue.items.push_front(item);
+        }
     }
+}
 
-    /// Replaces the queued counts with all `counts`.
-    pub(crate) fn restart(&self, counts: impl Iterator<Item = (Kind, Bytes, usize)>) {
+impl CountFeed for Feed {
+    fn restart(&self, counts: &mut dyn Iterator<Item = (Kind, Bytes, usize)>) {
         let mut queue = self.queue.lock();
         queue.has_overflowed = false;
         queue
@@ -172,12 +177,8 @@ impl Feed {
         queue.items.push_front(Item::Start);
     }
 
-    fn put_back(&self, items: Vec<Item>) {
-        let mut queue = self.queue.lock();
-        for item in items.into_iter().rev() {
-            queue.bytes += item.bytes();
-            queue.items.push_front(item);
-        }
+    fn push_count(&self, kind: Kind, name: Bytes, count: usize) {
+        self.push(Item::Count(kind, name, count));
     }
 }
 
@@ -280,12 +281,12 @@ impl Shards {
         in_flight: &mut Vec<Item>,
     ) -> anyhow::Result<()> {
         let feed = self.feed(number);
-        self.server()?.hub.start_feed(number, feed);
+        self.server()?.hub.start_feed(number, feed.clone());
 
         while self.sends_feeds() == Some(true) && number < self.listed() {
             let items = feed.queue.lock().take();
             let Some(items) = items else {
-                self.server()?.hub.start_feed(number, feed);
+                self.server()?.hub.start_feed(number, feed.clone());
                 continue;
             };
 
@@ -362,7 +363,7 @@ mod tests {
 
         feed.queue.lock().collapse();
         assert!(feed.queue.lock().take().is_none());
-        feed.restart([(Kind::Pattern, Bytes::from("new"), 3)].into_iter());
+        feed.restart(&mut [(Kind::Pattern, Bytes::from("new"), 3)].into_iter());
 
         let items = feed.queue.lock().take().unwrap();
         let sent = items.iter().filter_map(|item| item.encode(2));

@@ -205,7 +205,7 @@ struct Request {
 
 /// Whether a session takes this shard for a whole service.
 pub(crate) fn sees_service(server: &Server, core: &EngineState, session: &Session) -> bool {
-    server.live.shards().is_some()
+    server.shards().is_some()
         && Ownership::of(&core.ks.system).is_some()
         && !session.client.operator
         && !speaks_cluster(server, session)
@@ -328,7 +328,7 @@ pub(super) fn run_nested(
     args: Args<'_>,
     out: &mut ReplyBuffer,
 ) -> Result<(), CommandError> {
-    let shards = exec.server.live.shards().cloned().ok_or(UNSUPPORTED)?;
+    let shards = exec.server.shards().cloned().ok_or(UNSUPPORTED)?;
     let spec = table::resolve(args).map_err(|_| CommandError::SYNTAX)?;
     let handler = commands::handler_of(spec).ok_or(UNSUPPORTED)?;
     let kind = Kind::of(spec, args).ok_or(UNSUPPORTED)?;

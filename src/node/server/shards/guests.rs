@@ -89,20 +89,20 @@ impl Removal {
 
 /// Declares that the clients of `port` are guests. Otherwise a gateway marks them.
 pub fn set_port(server: &Server, port: u16) {
-    if let Some(shards) = server.live.shards.get() {
+    if let Some(shards) = server.sharding.get() {
         shards.guests.port.store(port, Relaxed);
     }
 }
 
 /// Whether a client that has connected to `port` is a guest.
 pub(crate) fn is_guest_port(server: &Server, port: u16) -> bool {
-    let shards = server.live.shards.get();
+    let shards = server.sharding.get();
     shards.is_some_and(|shards| shards.number > 0 && shards.guests.port.load(Relaxed) == port)
 }
 
 /// Whether this node takes new guests. The caller must also check that it has a majority.
 pub fn is_offering(server: &Server) -> bool {
-    let shards = server.live.shards.get();
+    let shards = server.sharding.get();
     server.engine.leading() && shards.is_some_and(|shards| shards.guests.is_offering.load(Relaxed))
 }
 
@@ -116,7 +116,7 @@ pub(crate) async fn send_offers(server: &Server, mut gateway: TcpStream) {
 /// When to close `client`, if it is a guest of a shard that is being removed.
 #[inline]
 pub(crate) fn dismissal(server: &Server, client: &Client) -> Option<Dismissal> {
-    let state = &server.live.shards.get()?.guests;
+    let state = &server.sharding.get()?.guests;
     if !state.is_dismissing.load(Relaxed) || !client.is_guest.load(Relaxed) {
         return None;
     }

@@ -207,7 +207,7 @@ impl Shards {
         tokio::spawn(async move {
             sleep(delay).await;
             if let Some(server) = server.upgrade()
-                && let Some(shards) = server.live.shards()
+                && let Some(shards) = server.shards()
             {
                 let peer = shards.peer(number);
                 peer.established_term.fetch_max(term, Relaxed);

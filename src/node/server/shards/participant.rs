@@ -1,7 +1,7 @@
 //! A shard's side of transactions across shards. [`pontoon_engine::transactions`] has the protocol.
 //!
 //! A coordinator sends its requests (`wire`) in the client's routed session, where
-//! `dispatch::parts` checks them. This module runs their operations, and `recovery` completes what
+//! `shards::parts` checks them. This module runs their operations, and `recovery` completes what
 //! a coordinator leaves unfinished.
 //!
 //! Invariant: a session has at most one part, and abandons it when it ends.
@@ -21,6 +21,7 @@ use pontoon_resp::{Proto, ReplyBuffer};
 
 pub(super) use self::recovery::State;
 use self::wire::{Op, OpKind, Purpose, Request, Step};
+use crate::dispatch::hooks::ScriptHooks;
 use crate::dispatch::{Exec, locks};
 use crate::{Server, Session, scripts};
 
@@ -43,7 +44,7 @@ pub(crate) fn step_of<'a>(session: &Session, args: Args<'a>) -> Option<Step<'a>>
 pub(crate) fn abandon(server: &Server, core: &mut EngineState, session: &mut Session) {
     if let Some(ticket) = session.part.take()
         && parts::abandon(core, ticket)
-        && let Some(shards) = server.live.shards.get()
+        && let Some(shards) = server.sharding.get()
     {
         shards.participant.wake();
     }
@@ -118,9 +119,9 @@ impl<'a> Step<'a> {
     pub(crate) fn flags(&self, server: &Server, core: &EngineState) -> Flags {
         let flags = self.ops.iter().map(|op| match (op.command(), op.call) {
             (Some((spec, _)), Some(call)) if !call.is_whole_script() => call.flags(spec),
-            (Some((spec, args)), _) if spec.has(Flags::NO_MANDATORY_KEYS) => {
-                scripts::flags_of(server, core, spec, args).union(Flags::NO_MANDATORY_KEYS)
-            }
+            (Some((spec, args)), _) if spec.has(Flags::NO_MANDATORY_KEYS) => server
+                .script_flags(core, spec, args)
+                .union(Flags::NO_MANDATORY_KEYS),
             (Some((spec, _)), _) => spec.flags,
             (None, _) => custom::flags(&op.words),
         });

@@ -89,7 +89,7 @@ pub(crate) fn serve_during_script(
     args: Args<'_>,
     out: &mut ReplyBuffer,
 ) -> Result<(), CommandError> {
-    match (decode(session, args), server.live.shards()) {
+    match (decode(session, args), server.shards()) {
         (Ok(Request::Shard(ShardRequest::Gather { command, .. })), _) => {
             gather::serve_during_script(server, running, command, out)
         }
@@ -107,7 +107,7 @@ pub(crate) fn serve(
     args: Args<'_>,
     out: &mut ReplyBuffer,
 ) -> Result<(), CommandError> {
-    let shards = exec.server.live.shards.get().cloned();
+    let shards = exec.server.sharding.get().cloned();
     let shards = shards.ok_or(CommandError::new("ERR this node cannot be part of a shard"))?;
     if !exec.leading() {
         return Err(NOT_PRIMARY);

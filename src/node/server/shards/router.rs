@@ -58,13 +58,13 @@ pub(super) use self::links::Links;
 use self::plan::{Part, Parts, Plan};
 pub(crate) use self::plan::{scan_reply, scan_request};
 use self::procedure::Running;
-pub(crate) use self::procedure::{Call, Caller, Failure, Procedure, RoutedSession, Start};
+pub(crate) use self::procedure::{Call, Caller, Failure, Procedure, RoutedSession};
 use self::sessions::Sessions;
 use self::upstream::{Answer, Upstream};
 pub(crate) use self::upstream::{Declined, UNSERVED};
 use super::{Shards, coordinator, guests};
 use crate::clients::Client;
-use crate::conn::lock_or_retry;
+use crate::dispatch::{ProcedureKind, lock_or_retry};
 use crate::limits::REPLY_BACKLOG_MAX;
 use crate::pending_replies::PendingReplies;
 use crate::session::ReplyMode;
@@ -170,7 +170,7 @@ pub(crate) struct Router {
 impl Router {
     /// Returns `None` if this node has no slot map.
     pub(crate) fn new(server: &Arc<Server>, core: &EngineState) -> Option<Box<Router>> {
-        let shards = server.live.shards.get()?;
+        let shards = server.sharding.get()?;
         let map = Arc::new(Ownership::of(&core.ks.system)?.map.clone());
         let sessions = Sessions::new(server.clone(), shards.clone(), map.clone());
 
@@ -270,7 +270,7 @@ impl Router {
         session: &mut Session,
         proto: Proto,
         args: Args<'_>,
-        start: Option<Start>,
+        kind: Option<ProcedureKind>,
     ) {
         self.proto = proto;
         let is_async = session.is_async(core);
@@ -281,11 +281,11 @@ impl Router {
         let is_blocking =
             spec.has(Flags::BLOCKING) || spec.has_property(Properties::AWAITS_STANDBYS);
 
-        let (len, work) = if let Some(start) = start {
+        let (len, work) = if let Some(kind) = kind {
             let queued = session.multi.as_ref().map_or(0, |multi| multi.bytes);
             let len = queued + args.iter().map(|arg| arg.len()).sum::<usize>();
             let client = session.client.clone();
-            let create = |caller| start(caller, core, session, spec, args);
+            let create = |caller| procedure::start(kind, caller, core, session, spec, args);
             self.must_drain = true;
             (len, Work::Procedure(self.new_procedure(client, create)))
         } else {

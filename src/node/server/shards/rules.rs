@@ -29,7 +29,6 @@ use pontoon_resp::{ReplyBuffer, Value};
 use super::link::Link;
 use super::requests::reply_later_to;
 use super::{Shards, UNSUPPORTED};
-use crate::Server;
 use crate::commands::{config, debug};
 use crate::dispatch::Exec;
 
@@ -70,12 +69,6 @@ pub(super) fn are_too_large(core: &EngineState) -> bool {
     debug::rules_len(core) > BYTES_MAX
 }
 
-/// Whether this node's cluster holds the rules, and does not copy them.
-pub(crate) fn holds_rules(server: &Server) -> bool {
-    let shards = server.live.shards();
-    shards.is_none_or(|shards| shards.number == HOLDER)
-}
-
 /// Whether a command changes the rules.
 #[inline]
 pub(super) fn is_change(spec: &Spec) -> bool {
@@ -88,7 +81,7 @@ pub(super) fn change(
     args: Args<'_>,
     _: &mut ReplyBuffer,
 ) -> Result<(), CommandError> {
-    let shards = exec.server.live.shards().cloned().ok_or(UNSUPPORTED)?;
+    let shards = exec.server.shards().cloned().ok_or(UNSUPPORTED)?;
     let command = if is(args[0], "config") {
         blocking::own(&config::without_node_values(exec, args))
     } else {

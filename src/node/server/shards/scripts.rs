@@ -29,9 +29,9 @@ use pontoon_resp::{ReplyBuffer, Value};
 use super::link::Link;
 use super::liveness::Peer;
 use super::{Shards, maps};
-use crate::commands::scripting;
 use crate::dispatch::Exec;
 use crate::limits::SCRIPTS_MAX;
+use crate::scripts::commands::compile_and_store;
 use crate::{Server, Session};
 
 /// How long a request waits for the other shards' scripts.
@@ -99,7 +99,7 @@ pub(crate) fn store_routed(
     each_command(session, spec, args, |spec, args| {
         if spec.control == Control::Eval {
             // The shard that runs the script reports what is wrong with it.
-            let _ = scripting::compile_and_store(server, core, args[1]);
+            let _ = compile_and_store(server, core, args[1]);
         }
     });
 }
@@ -152,8 +152,7 @@ impl Shards {
                 is_complete &= found.is_ok();
                 if let Ok(Some(source)) = found {
                     let mut core = maps::lock_in_any_region(&server.engine, era).await?;
-                    scripting::compile_and_store(&server, &mut core, &source)
-                        .map_err(maps::refusal)?;
+                    compile_and_store(&server, &mut core, &source).map_err(maps::refusal)?;
                 }
             }
             anyhow::Ok(is_complete)

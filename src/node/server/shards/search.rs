@@ -15,16 +15,17 @@ use bytes::{Bytes, BytesMut};
 use futures_util::future::join_all;
 
 use pontoon_common::{background, memory};
-use pontoon_engine::command::table::{Categories, Flags, Spec};
+use pontoon_engine::EngineState;
+use pontoon_engine::command::table::{Flags, Spec};
 use pontoon_engine::command::{Args, CommandError, blocking};
 use pontoon_engine::indexes::shards::checksum;
 use pontoon_engine::shard::MOVING;
-use pontoon_engine::{EngineState, indexes};
 use pontoon_resp::ReplyBuffer;
 use pontoon_search::shards::{Merger, Next, OUTDATED, Task, shard_of_cursor};
 
 use super::router::{Call, Caller, Failure, Procedure, unavailable};
 use super::rules::HOLDER;
+use crate::dispatch::locks::drops_index;
 use crate::{Session, dispatch};
 
 /// The bytes of parts above which they are merged on another thread.
@@ -61,11 +62,6 @@ struct Request {
     db: u32,
     /// This node's checksum of the index that the command names.
     checksum: u64,
-}
-
-/// Whether a command drops an index, and possibly its documents.
-pub(crate) fn is_drop(spec: &Spec) -> bool {
-    indexes::handles(spec) && spec.categories.contains(Categories::DANGEROUS)
 }
 
 /// Answers a search command that has passed the checks of the client's node.
@@ -192,7 +188,7 @@ impl Request {
         self.ask_all(members, &Task::Check.encode(None)).await?;
 
         // The definition is deleted last, so that an interrupted command can be repeated.
-        let checksum = is_drop(self.spec).then_some(self.checksum);
+        let checksum = drops_index(self.spec).then_some(self.checksum);
         if checksum.is_some() {
             let round = Task::DeleteDocuments.encode(checksum);
             self.ask_all(members, &round).await?;

@@ -18,9 +18,9 @@ use pontoon_net::shard_status::Survey;
 use pontoon_resp::slot;
 
 use super::coordinator::undeclared;
-use super::{gather, rules};
+use super::{gather, rules, slots};
 use crate::dispatch::Exec;
-use crate::dispatch::slots::{self, ALL_SHARDS, CROSS_SLOT};
+use crate::shards::slots::{ALL_SHARDS, CROSS_SLOT};
 use crate::{Server, Session};
 
 /// How long a survey goes on after a controller has last asked for its counts.
@@ -36,7 +36,7 @@ pub(crate) struct State {
 /// Returns the survey of `server`, if one is running.
 #[inline]
 pub(crate) fn running(server: &Server) -> Option<&State> {
-    let survey = &server.live.shards.get()?.survey;
+    let survey = &server.sharding.get()?.survey;
     survey.is_running.load(Relaxed).then_some(survey)
 }
 

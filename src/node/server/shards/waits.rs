@@ -1,7 +1,7 @@
 //! Runs a blocking command whose keys are on several shards.
 //!
 //! The client waits on all of them without taking anything. Once a key is ready, the command runs
-//! without blocking, for the keys of one shard. `dispatch::steps` is the shards' side.
+//! without blocking, for the keys of one shard. `shards::steps` is the shards' side.
 //!
 //! Invariants:
 //! - At most one step that can pop an element is in flight, and no timeout or CLIENT UNBLOCK
@@ -29,7 +29,7 @@ use pontoon_resp::{ReplyBuffer, slot};
 use super::coordinator;
 use super::router::{Call, Caller, Failure, Procedure, RoutedSession};
 use crate::Session;
-use crate::dispatch::steps::{NONE_READY, Step};
+use crate::shards::steps::{NONE_READY, Step};
 
 const OUTDATED: &str = "CROSSSLOT Keys in request don't hash to the same slot, which they must \
                         until all shards are upgraded";
@@ -102,7 +102,7 @@ struct Wait {
     calls: FuturesUnordered<BoxFuture<'static, Result<Option<usize>, Stop>>>,
 }
 
-/// The [`super::router::Start`] of a command with [`Flags::BLOCKING`].
+/// Starts a command with [`Flags::BLOCKING`].
 pub(crate) fn start(
     caller: Caller,
     _: &mut EngineState,

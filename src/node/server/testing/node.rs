@@ -18,8 +18,8 @@ use pontoon_keyspace::types::Seed;
 use pontoon_net::transport::Stream;
 
 use crate::conn::Conn;
-use crate::forward::{self, Dial};
 use crate::{Clients, ClusterView, Options, Peer, Server, Session};
+use crate::{Dial, forward};
 
 /// The channel on which a test answers a read index request.
 type ReadIndexSender = oneshot::Sender<Result<u64, String>>;

@@ -15,9 +15,9 @@ use tokio::sync::mpsc;
 
 use pontoon_net::transport::{BoxFuture, Stream};
 
-use crate::Server;
-use crate::forward::{self, Dial};
+use crate::forward;
 use crate::testing::{DirectDial, TestNode, line, run, send};
+use crate::{Dial, Server};
 
 /// Makes a node the primary of a term, with batches that commit at once. Returns its log.
 pub(super) fn lead_with_autocommit(node: &TestNode, term: u64) -> Rc<RefCell<Vec<Bytes>>> {

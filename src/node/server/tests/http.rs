@@ -120,7 +120,7 @@ fn a_write_with_an_unknown_outcome_gets_an_error() {
                 text.starts_with(r#"503 close {"error":"UNKNOWN "#),
                 "{text}"
             );
-            assert_eq!(node.server.clients.http.unknown_outcomes.load(Relaxed), 1);
+            assert_eq!(node.server.http_clients.unknown_outcomes.load(Relaxed), 1);
         }
     });
 }

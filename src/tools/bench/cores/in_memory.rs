@@ -20,9 +20,8 @@ use pontoon_engine::command::Settings;
 use pontoon_engine::volatile::Committer;
 use pontoon_keyspace::types::Seed;
 use pontoon_net::transport::{BoxFuture, PeerStream, Stream};
-use pontoon_server::forward::Dial;
 use pontoon_server::listener::{self, Job, Pool};
-use pontoon_server::{Clients, ClusterView, Options, Server};
+use pontoon_server::{Clients, ClusterView, Dial, Options, Server};
 
 use crate::client::request;
 use crate::fill::DataArgs;

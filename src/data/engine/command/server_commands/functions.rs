@@ -1,4 +1,4 @@
-//! The declarations of FCALL and FUNCTION. The functions are in `server/commands/functions.rs`.
+//! The declarations of FCALL and FUNCTION. The functions are in `server/scripts/functions.rs`.
 
 use crate::command::table::{Command, command};
 

@@ -1,5 +1,5 @@
 //! The declarations of the replication commands. The functions are in
-//! `server/commands/replication.rs`.
+//! `server/replicas/commands.rs` and `server/replicaof/commands.rs`.
 
 use crate::command::table::{Command, command};
 

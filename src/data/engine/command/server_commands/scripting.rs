@@ -1,4 +1,4 @@
-//! The declarations of EVAL and SCRIPT. The functions are in `server/commands/scripting.rs`.
+//! The declarations of EVAL and SCRIPT. The functions are in `server/scripts/commands.rs`.
 
 use crate::command::table::{Command, command};
 

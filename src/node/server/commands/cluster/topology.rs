@@ -57,7 +57,7 @@ impl Shard {
 
 impl Topology {
     pub(super) fn of(exec: &Exec<'_>) -> Topology {
-        match exec.server.live.shards() {
+        match exec.server.shards() {
             Some(shards) => Topology::of_endpoints(exec, shards),
             None => Topology::of_members(exec),
         }

@@ -17,9 +17,10 @@ use pontoon_settings::Kind;
 
 use super::live::{ReadContext, Row, WriteContext, fixed, row, yes_no};
 use super::table::{self, PARAMETERS, Parameter};
-use super::{adopt_changes, kinds, set_error, store_entry};
+use super::{adopt_changes, kinds, set_error};
 use crate::dispatch::Exec;
 use crate::dropin::process_of;
+use crate::runtime_config::store_entry;
 use crate::{Server, replicaof};
 
 /// The entry among the settings that holds the [`Stamp`].

@@ -11,8 +11,8 @@ use pontoon_keyspace::system::Table;
 use super::{field, human};
 use crate::Server;
 use crate::clients::footprint::CONNECTION_BYTES;
-use crate::commands::scripting;
 use crate::dispatch::Exec;
+use crate::scripts;
 
 /// Bytes that an entry of a system table takes apart from its value.
 const SYSTEM_ENTRY_OVERHEAD: usize = 160;
@@ -132,7 +132,8 @@ pub(super) fn section(exec: &Exec<'_>, text: &mut String) {
     field(text, "total_system_memory", memory.total);
     field(text, "total_system_memory_human", human(memory.total));
 
-    let [cached, scripts, vm, libraries, functions] = scripting::stats(exec.server, exec.core);
+    let [cached, scripts, vm, libraries, functions] =
+        scripts::commands::stats(exec.server, exec.core);
     // Redis has separate Lua VMs for scripts and functions. Pontoon has one, which is reported in
     // the fields for scripts.
     for (name, value) in [

@@ -13,10 +13,11 @@ use pontoon_keyspace::evict;
 use pontoon_keyspace::shard::{self, Ownership};
 
 use super::field;
-use crate::commands::cluster::split;
 use crate::commands::config;
 use crate::commands::pubsub;
 use crate::dispatch::Exec;
+use crate::endpoints::split;
+use crate::hooks::ReplicaAcks;
 use crate::replicaof::{Link, State};
 use crate::replicas::Position;
 use crate::{dropin, shards};
@@ -122,7 +123,7 @@ pub(super) fn clients(exec: &Exec<'_>, text: &mut String) {
 
     field(text, "connected_clients", all.len() - replicas);
     field(text, "cluster_connections", 0);
-    field(text, "http_clients", exec.server.clients.http.connections());
+    field(text, "http_clients", exec.server.http_clients.connections());
     field(
         text,
         "maxclients",
@@ -134,7 +135,7 @@ pub(super) fn clients(exec: &Exec<'_>, text: &mut String) {
         "client_recent_max_output_buffer",
         max_of(|a| a.output),
     );
-    if exec.server.live.shards().is_some() {
+    if exec.server.shards().is_some() {
         let trackers = all.iter().filter(|c| c.about.lock().tracking);
         field(text, "blocked_clients", exec.server.clients.blocked().len());
         field(text, "tracking_clients", trackers.count());
@@ -300,7 +301,7 @@ pub(super) fn stats(exec: &Exec<'_>, text: &mut String) {
     field(text, "instantaneous_output_repl_kbps", "0.00");
     field(text, "rejected_connections", load(&counters.rejected));
 
-    let http = &exec.server.clients.http;
+    let http = &exec.server.http_clients;
     field(text, "http_requests", load(&http.requests));
     field(text, "http_refusals", load(&http.refusals));
     field(text, "http_unknown_outcomes", load(&http.unknown_outcomes));
@@ -450,7 +451,7 @@ pub(super) fn replication(exec: &Exec<'_>, text: &mut String) {
         field(text, "connected_slaves", standbys.len() + replicas.len());
         if exec.core.settings.replicas_wanted() > 0 {
             let healthy = if pontoon_engine::single::is_single(&exec.server.engine) {
-                exec.server.replicas.count_healthy(exec.core)
+                exec.server.count_healthy(exec.core)
             } else {
                 standbys.len()
             };
@@ -651,7 +652,7 @@ pub(super) fn cluster(exec: &Exec<'_>, text: &mut String) {
         "cluster_enabled",
         u8::from(shards::speaks_cluster(exec.server, exec.session)),
     );
-    if let Some(shards) = exec.server.live.shards() {
+    if let Some(shards) = exec.server.shards() {
         let map = Ownership::of(&exec.core.ks.system).map(|own| &own.map);
         let is_resharding = map.map_or(!shards.needs_map(), |map| !map.is_settled());
         field(text, "cluster_shard", shards.number);

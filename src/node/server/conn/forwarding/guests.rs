@@ -49,7 +49,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
     /// Forwards the session to shard 0. Returns whether it continues on this node afterwards.
     pub(super) async fn forward_to_shard_0(&mut self) -> bool {
         self.need = None;
-        let Some(shards) = self.server.live.shards.get().cloned() else {
+        let Some(shards) = self.server.sharding.get().cloned() else {
             return false;
         };
         let Some(stream) = shards.open_stream_to_shard_0().await else {

@@ -10,7 +10,8 @@ use tokio::time::{Instant, sleep};
 use pontoon_engine::command::table::{self, Properties};
 
 use crate::conn::Conn;
-use crate::dropin::{renames, waiting};
+use crate::dispatch::renames;
+use crate::dropin::waiting;
 use crate::forward::{self, Primary};
 use crate::limits::PRIMARY_WAIT_SECONDS_MAX;
 use crate::presence::CHECK_INTERVAL;

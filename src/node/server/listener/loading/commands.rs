@@ -10,8 +10,8 @@ use pontoon_resp::ReplyBuffer;
 use super::{Greeting, Reception};
 use crate::commands::client::check_name;
 use crate::commands::connection::{HELLO_NEEDS_LOGIN, NO_PASSWORD, WRONG_PASS, parse_hello};
-use crate::dispatch::NO_AUTH;
-use crate::dropin::renames::{self, Meaning};
+use crate::dispatch::renames::Meaning;
+use crate::dispatch::{NO_AUTH, renames};
 
 /// The default of `databases`.
 const DATABASES: i64 = 16;

@@ -9,6 +9,7 @@ use pontoon_resp::ReplyBuffer;
 use super::request::Command;
 use super::transaction::{OpId, Transaction};
 use super::{Interruption, borrowing, undeclared};
+use crate::dispatch::locks;
 use crate::shards::listing;
 use crate::shards::participant::custom;
 use crate::shards::participant::wire::OpKind;
@@ -58,7 +59,7 @@ impl Placement {
 
         let mut owners = command.keys().map(|(name, _)| transaction.owner(name));
         let Some(first) = owners.next() else {
-            if listing::lists_keys(spec)
+            if locks::lists_keys(spec)
                 && let Some(shard) = listing::only_shard(transaction.map, spec, &command.words())
             {
                 return Placement::Owner(shard);

@@ -14,9 +14,10 @@ use pontoon_resp::{parse_value, slot};
 use super::undeclared;
 use crate::commands::connection::selected_database;
 use crate::commands::transaction;
-use crate::dispatch::{self, CROSS_SLOT, slots};
+use crate::dispatch;
 use crate::session::Watch;
 use crate::shards::router::Caller;
+use crate::shards::slots::{self, CROSS_SLOT};
 use crate::{Server, Session};
 
 pub(super) struct Command {

@@ -27,13 +27,14 @@ use super::placement::{Answer, Placement};
 use super::request::Command;
 use super::transaction::{OpId, Transaction};
 use super::{Interruption, borrowing};
-use crate::dispatch::{self, CROSS_SLOT};
+use crate::dispatch::{self, locks};
 use crate::scripts::caller::TOO_LONG;
 use crate::scripts::pool::{Call, Job, Need, Run};
 use crate::scripts::program::Program;
 use crate::shards::listing;
 use crate::shards::participant::custom;
 use crate::shards::participant::wire::{OpKind, Purpose, ScriptCall};
+use crate::shards::slots::CROSS_SLOT;
 
 /// After this many round trips, a script starts again on borrowed values, if those are small enough.
 const ROUND_TRIPS_MAX: usize = 1000;
@@ -329,7 +330,7 @@ impl Script<'_, '_> {
         // The anchor answers the others, mostly with an error.
         let command = Command::new(call.args.clone()).filter(|command| {
             let spec = command.spec;
-            !spec.has(Flags::NOSCRIPT) && (!spec.spans_all_shards() || listing::lists_keys(spec))
+            !spec.has(Flags::NOSCRIPT) && (!spec.spans_all_shards() || locks::lists_keys(spec))
         });
         let answer = match command {
             Some(command) => self.queue_valid(&command).await,
@@ -362,7 +363,7 @@ impl Script<'_, '_> {
         };
         let is_write = spec.has(Flags::WRITE) && !self.context.is_read_only;
         self.lock_undeclared(command);
-        if listing::lists_keys(spec) && !self.context.is_read_only {
+        if locks::lists_keys(spec) && !self.context.is_read_only {
             self.take_turn_to_list(command).await?;
         }
 
@@ -416,7 +417,7 @@ impl Script<'_, '_> {
             Mode::Exclusive
         };
 
-        let mut strays = listing::lists_keys(command.spec);
+        let mut strays = locks::lists_keys(command.spec);
         for (key, _) in command
             .keys()
             .filter(|(key, _)| !self.declared.contains(key))

@@ -18,8 +18,8 @@ use pontoon_engine::command::{Args, CommandError};
 use pontoon_keyspace::shard::Ownership;
 use pontoon_resp::slot;
 
-use crate::dispatch::slots;
-use crate::shards::listing;
+use crate::dispatch::locks;
+use crate::shards::{listing, slots};
 
 /// The most undeclared keys of one command. Their names are limited to [`WEIGHT_MAX`] bytes.
 pub(super) const KEYS_MAX: usize = 100_000;
@@ -85,7 +85,7 @@ impl Loan {
         spec: &Spec,
         args: Args<'_>,
     ) -> Result<(), CommandError> {
-        if listing::lists_keys(spec) {
+        if locks::lists_keys(spec) {
             return Err(self.refusal.insert(listing::TOO_OLD).clone());
         }
         if slots::leaves_database(spec, args, self.db) {

@@ -4,11 +4,9 @@
 //! Invariant: EXEC fails if a routed session has ended since it began to watch a key.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 use bytes::{Bytes, BytesMut};
-use parking_lot::Mutex;
 
 use pontoon_engine::EngineState;
 use pontoon_engine::command::table::Spec;
@@ -17,11 +15,8 @@ use pontoon_resp::slot;
 
 use super::Interruption;
 use crate::Session;
-use crate::session::Watch;
+use crate::session::{Watch, Watchers};
 use crate::shards::router::{Call, Caller, Procedure};
-
-/// The id of the routed session that watches keys on each shard.
-pub(crate) type Watchers = Arc<Mutex<BTreeMap<u16, u64>>>;
 
 /// Starts a WATCH that names a key of another shard.
 pub(crate) fn start(

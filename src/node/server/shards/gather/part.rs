@@ -18,9 +18,9 @@ use pontoon_engine::command::{Args, CommandError};
 use pontoon_resp::{Proto, ReplyBuffer, Value, parse_value};
 
 use super::Kind;
-use crate::commands::{self, commandlog, functions};
+use crate::commands::{self, commandlog};
 use crate::dispatch::{self, Exec};
-use crate::scripts::Running;
+use crate::scripts::{Running, functions};
 use crate::{Server, authorize};
 
 /// The bytes of one shard's reply. The rest of what a link accepts is left for the notes.

@@ -13,8 +13,7 @@ use pontoon_engine::command::{Args, CommandError};
 use pontoon_keyspace::shard::Ownership;
 use pontoon_net::transport::Stream;
 
-use crate::dispatch::slots;
-use crate::shards::{Shards, speaks_cluster};
+use crate::shards::{Shards, slots, speaks_cluster};
 use crate::{Server, Session};
 
 const NOT_SHARD_0: CommandError =
@@ -29,7 +28,7 @@ const PIPE_LEN: usize = 16 * 1024;
 #[inline]
 fn mistaken<'a>(server: &'a Server, session: &Session) -> Option<&'a Arc<Shards>> {
     let expects_shard_0 = session.client.is_guest.load(Relaxed) && speaks_cluster(server, session);
-    let shards = server.live.shards.get();
+    let shards = server.sharding.get();
     shards.filter(|shards| expects_shard_0 && shards.number > 0)
 }
 

@@ -193,7 +193,7 @@ pub(in crate::shards) fn receive(
 #[cold]
 pub(crate) fn free_hidden_keys(server: &Server, core: &mut EngineState) -> bool {
     let own = Ownership::of(&core.ks.system).filter(|_| shard::defers_eviction(core));
-    let Some((shards, own)) = server.live.shards.get().zip(own) else {
+    let Some((shards, own)) = server.sharding.get().zip(own) else {
         return false;
     };
     if own.has_leftovers {

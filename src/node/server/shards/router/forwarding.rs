@@ -19,7 +19,7 @@ use super::plan::Plan;
 use super::upstream::Answer;
 use super::{Pending, Planned, Router, Work};
 use crate::Session;
-use crate::conn::shrink_if_empty;
+use crate::clients::footprint::shrink_if_empty;
 use crate::pending_replies::PendingReplies;
 use crate::session::{Attempts, ReplyMode};
 use crate::shards::speaks_cluster;
@@ -61,7 +61,7 @@ impl Router {
         let live = &self.server.live;
         self.may_forward &= self.policy_version == live.policy_version.load(Relaxed)
             && self.map.version >= self.shards.moves.committed_version()
-            && live.shards().is_some()
+            && self.server.shards().is_some()
             && !live.redirects()
             && self.server.engine.leading();
     }

@@ -14,9 +14,9 @@ use pontoon_keyspace::shard::Ownership;
 
 use super::{Router, Target};
 use crate::Session;
-use crate::dispatch::slots;
 use crate::pending_replies::PendingReplies;
 use crate::shards::scripts::each_command;
+use crate::shards::slots;
 
 /// The number and the bytes of requests after which a connection waits for all their replies.
 const PENDING_MAX: usize = 1024;

@@ -12,7 +12,7 @@ use pontoon_resp::{Proto, put_request, slot};
 use super::merge;
 use super::split::Split;
 use crate::Session;
-use crate::dispatch::slots;
+use crate::shards::slots;
 
 /// A cursor of [`SERVICE_CURSORS`] holds, from its lowest bits: the cursor of one shard, that
 /// shard's number, and the end of the map's version.

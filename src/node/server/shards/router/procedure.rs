@@ -26,8 +26,8 @@ use pontoon_resp::{Proto, put_request};
 use super::sessions::Sessions;
 use super::{RETRY_INTERVAL, RETRY_TIME_MAX, Router, merge, unavailable};
 use crate::clients::Client;
-use crate::dispatch::FURTHER_PART;
-use crate::shards::Shards;
+use crate::dispatch::{FURTHER_PART, ProcedureKind};
+use crate::shards::{Shards, coordinator, gather, search, waits};
 use crate::{Server, Session};
 
 /// Returns the encoded reply, or `None` if the outcome is unknown, which closes the connection.
@@ -35,8 +35,23 @@ pub(crate) type Procedure = BoxFuture<'static, Option<BytesMut>>;
 
 /// Creates a request's procedure, and applies the request's effects on the session. Earlier
 /// requests may still be pending, so only the procedure itself may use the caller.
-pub(crate) type Start =
-    fn(Caller, &mut EngineState, &mut Session, &'static Spec, Args<'_>) -> Procedure;
+pub(super) fn start(
+    kind: ProcedureKind,
+    caller: Caller,
+    core: &mut EngineState,
+    session: &mut Session,
+    spec: &'static Spec,
+    args: Args<'_>,
+) -> Procedure {
+    let start = match kind {
+        ProcedureKind::Gather => gather::start,
+        ProcedureKind::Search => search::start,
+        ProcedureKind::Watch => coordinator::watch::start,
+        ProcedureKind::Wait => waits::start,
+        ProcedureKind::Transaction => coordinator::start,
+    };
+    start(caller, core, session, spec, args)
+}
 
 /// A procedure's access to the shards. It works only in the connection's task.
 #[derive(Clone)]

@@ -12,8 +12,8 @@ use pontoon_resp::Proto;
 
 use super::upstream::{Answer, Upstream};
 use crate::clients::Client;
-use crate::dispatch::steps::Step;
 use crate::shards::Shards;
+use crate::shards::steps::Step;
 use crate::{Server, Session, forward};
 
 pub(super) struct Sessions {

@@ -20,7 +20,7 @@ use pontoon_resp::slot::SHARDS_MAX;
 
 use super::Router;
 use crate::Session;
-use crate::dispatch::steps::Step;
+use crate::shards::steps::Step;
 
 /// How long CLIENT TRACKING and PING wait for a shard.
 const CHANGE_WAIT_MAX: Duration = Duration::from_secs(1);

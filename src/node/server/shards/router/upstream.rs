@@ -25,7 +25,7 @@ use super::links::Route;
 use super::procedure::Failure;
 use super::replies::Scanner;
 use crate::clients::Client;
-use crate::conn::shrink_if_empty;
+use crate::clients::footprint::shrink_if_empty;
 use crate::shards::Shards;
 use crate::{Server, forward};
 

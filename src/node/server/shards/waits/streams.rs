@@ -11,9 +11,9 @@ use bytes::{Bytes, BytesMut};
 use pontoon_resp::{Proto, ReplyBuffer};
 
 use super::{Share, Stop, Wait, check, is_nothing};
-use crate::dispatch::steps::Step;
 use crate::shards::router::Failure;
 use crate::shards::router::replies::elements;
+use crate::shards::steps::Step;
 
 /// The encoded parts of the reply, by the positions of their keys.
 type Found = BTreeMap<usize, Vec<u8>>;

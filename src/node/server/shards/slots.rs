@@ -25,12 +25,12 @@ use pontoon_keyspace::shard::{Ownership, Phase};
 use pontoon_resp::number::parse_u64;
 use pontoon_resp::slot;
 
-use super::{Delay, DispatchResult, Request, Stop, postpone};
-use crate::shards::coordinator::{self, undeclared};
+use crate::dispatch::{Delay, DispatchResult, ProcedureKind, Request, Stop, locks, postpone};
+use crate::shards::coordinator::undeclared;
 use crate::shards::router::split::Split;
 use crate::shards::scripts::each_command;
-use crate::shards::{self, Shards, guests, listing, survey};
-use crate::{Server, Session};
+use crate::shards::{self, Shards, guests, survey};
+use crate::{Server, Session, dispatch};
 
 /// How long a request waits for its slot, and how often it is tried meanwhile.
 const WAIT_MAX: Duration = Duration::from_secs(5);
@@ -138,7 +138,7 @@ pub(crate) fn reach_of_plain(
         (_, Some(_))
             if spec.spans_all_shards()
                 && !spec.has_property(Properties::AWAITS_STANDBYS)
-                && !listing::lists_keys(spec) =>
+                && !locks::lists_keys(spec) =>
         {
             Err(ALL_SHARDS)
         }
@@ -184,7 +184,7 @@ impl Request<'_> {
     #[inline]
     pub(super) fn has_slot_rules(&self) -> bool {
         shards::has_slots(self.server, self.core)
-            || self.server.live.shards().is_some()
+            || self.server.shards().is_some()
             || survey::running(self.server).is_some()
             || self.session.client.is_guest.load(Relaxed)
     }
@@ -193,7 +193,6 @@ impl Request<'_> {
     /// is being handed over.
     #[inline]
     pub(super) fn check_slot_is_served(&mut self) -> Result<(), Stop> {
-        let live = &self.server.live;
         let own = Ownership::of(&self.core.ks.system);
         if self.session.client.is_guest.load(Relaxed) {
             if guests::needs_shard_0(self.server, self.session) {
@@ -212,11 +211,11 @@ impl Request<'_> {
             return verdict;
         }
 
-        if live.shards().is_some_and(|shards| shards.needs_map()) {
+        if self.server.shards().is_some_and(|s| s.needs_map()) {
             let result = self.await_map();
             return self.limit_wait(result);
         }
-        if live.redirects() {
+        if self.server.live.redirects() {
             single(of_keys(self.spec, self.args))?;
         } else if let Some(survey) = survey::running(self.server) {
             self.count_in_survey(survey);
@@ -283,7 +282,7 @@ impl Request<'_> {
         }
 
         let stored = Ownership::of(&self.core.ks.system);
-        let shards = self.server.live.shards.get();
+        let shards = self.server.sharding.get();
         shards
             .ok_or_else(|| shards::wrong_shard(stored, 0, 1))?
             .check_placement(self.core)?;
@@ -297,7 +296,7 @@ impl Request<'_> {
     /// Checks a request against this shard's slot map.
     #[inline]
     fn check_ownership(&self, own: &Arc<Ownership>) -> Result<(), Obstacle> {
-        let shards = self.server.live.shards.get();
+        let shards = self.server.sharding.get();
         let Some(shards) = shards.filter(|shards| shards.serves_by(self.core, own)) else {
             return self.await_map();
         };
@@ -347,7 +346,7 @@ impl Request<'_> {
 
         self.check_subscriber()?;
         self.check_stream_client(self.spec.flags)?;
-        Err(Stop::Retry(DispatchResult::NeedsProcedure(shards::search::start)).into())
+        Err(Stop::Retry(DispatchResult::NeedsProcedure(ProcedureKind::Search)).into())
     }
 
     /// Whether the request has a script that reaches undeclared keys of other shards.
@@ -450,11 +449,11 @@ impl Request<'_> {
         let is_strict = self.server.live.orders_writes();
         let needs_coordinator = match (spec.control, reach) {
             (Control::Watch, _) => {
-                return DispatchResult::NeedsProcedure(coordinator::watch::start);
+                return DispatchResult::NeedsProcedure(ProcedureKind::Watch);
             }
             (Control::Exec, _) if self.session.is_watching() || self.has_select() => true,
             (_, Reach::Several) if spec.has(Flags::BLOCKING) => {
-                return DispatchResult::NeedsProcedure(shards::waits::start);
+                return DispatchResult::NeedsProcedure(ProcedureKind::Wait);
             }
             // The parts of a divided read could see different times of a standby region's source.
             (_, Reach::Several) if region::is_standby(self.core) && spec.has(Flags::READONLY) => {
@@ -467,7 +466,7 @@ impl Request<'_> {
         };
 
         if needs_coordinator {
-            DispatchResult::NeedsProcedure(coordinator::start)
+            DispatchResult::NeedsProcedure(ProcedureKind::Transaction)
         } else {
             DispatchResult::NeedsOtherShards
         }
@@ -491,7 +490,7 @@ impl Request<'_> {
                 .into()
         } else if self.spec.control == Control::Exec && self.session.is_watching() {
             // Ending the session would end its watches. No request is pipelined behind this one.
-            coordinator::STRAYED.into()
+            dispatch::STRAYED.into()
         } else {
             Obstacle::NeedsCoordinator
         }
@@ -591,7 +590,7 @@ pub(super) fn check_cluster_mode(
     }
 
     let has_shards = Ownership::of(&core.ks.system).is_some();
-    if has_shards && indexes::handles(spec) && !super::search::is_round(session, spec) {
+    if has_shards && indexes::handles(spec) && !crate::dispatch::search::is_round(session, spec) {
         return Some(ALL_SHARDS);
     }
 

@@ -14,8 +14,9 @@ use pontoon_engine::command::table::{self, Flags};
 use pontoon_engine::command::{Args, CommandError};
 use pontoon_resp::{Proto, ReplyBuffer};
 
-use super::{Action, Blocked, DispatchResult, REPLIED, Request, Stop, execute, locks, refuse};
 use crate::clients::footprint::indexed_bytes;
+use crate::dispatch::{Action, DispatchResult, REPLIED, Request, Stop, execute, locks, refuse};
+use crate::session::Blocked;
 use crate::{Server, Session};
 
 /// The reply to [`Step::Peek`] and [`Step::Await`] if no key is ready.

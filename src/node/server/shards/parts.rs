@@ -23,11 +23,12 @@ use pontoon_keyspace::shard::{Ownership, Phase};
 use pontoon_keyspace::transactions::{Stamp, Ticket};
 use pontoon_resp::{ReplyBuffer, slot};
 
-use super::{
-    Abort, Blocked, Delay, DispatchResult, Exec, REPLIED, Request, Stop, check_disk_space,
+use crate::commands::transaction;
+use crate::dispatch::{
+    Abort, Delay, DispatchResult, Exec, REPLIED, Request, Stop, check_disk_space, count_errors,
     lent_memory, paused_until, postpone, refuse, refuse_with,
 };
-use crate::commands::transaction;
+use crate::session::Blocked;
 use crate::shards::listing;
 use crate::shards::participant::wire::{self, Clock, Reading, Step, Then};
 use crate::shards::participant::{self, Output};
@@ -197,7 +198,7 @@ impl Request<'_> {
     fn await_slots_of_step(&mut self, step: &Step<'_>, keys: &KeySet) -> Result<(), Stop> {
         let version = self.session.client.routed_by.load(Relaxed);
         let own = Ownership::of(&self.core.ks.system).filter(|own| own.map.version <= version);
-        let Some((shards, own)) = self.server.live.shards.get().zip(own) else {
+        let Some((shards, own)) = self.server.sharding.get().zip(own) else {
             return Err(Stop::Retry(DispatchResult::Misrouted));
         };
 
@@ -295,7 +296,7 @@ impl Request<'_> {
             draft.commands = None;
         }
         part.accept(self.core, draft)?;
-        super::replies::count_errors(self.server, self.session, output.errors);
+        count_errors(self.server, self.session, output.errors);
         output.replies.bulk(&reading.encode());
         Ok(Some(output))
     }

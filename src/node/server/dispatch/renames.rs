@@ -9,7 +9,7 @@
 use pontoon_engine::command::table::{self, Spec, Unknown};
 use pontoon_engine::command::{Args, CommandError};
 
-use super::process_of;
+use super::hooks::DropinHooks;
 use crate::{Server, Session};
 
 /// The original name and the new name of each renamed command.
@@ -81,9 +81,8 @@ impl Meaning {
 
 #[inline]
 pub(crate) fn meaning(server: &Server, name: &[u8]) -> Meaning {
-    process_of(server).map_or(Meaning::Unchanged, |process| {
-        process.local.renames.meaning_of(name)
-    })
+    let renames = server.renames();
+    renames.map_or(Meaning::Unchanged, |renames| renames.meaning_of(name))
 }
 
 /// Like [`meaning`], for a request of this session.

@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 use pontoon_engine::command::CommandError;
 use pontoon_engine::command::args::{int, is};
 
-use super::{Delay, DispatchResult, Request, Stop, postpone};
+use crate::dispatch::{Delay, DispatchResult, Request, Stop, postpone};
 use crate::shards::{self, Shards, scripts};
 
 /// A waiting request is woken when it can run, so this is only a safeguard.
@@ -26,7 +26,7 @@ impl Request<'_> {
     pub(super) fn await_prerequisites(&mut self, verdict: Result<(), Stop>) -> Result<(), Stop> {
         let server = self.server;
         let is_plain = !shards::speaks_cluster(server, self.session);
-        let Some(shards) = server.live.shards().filter(|_| is_plain) else {
+        let Some(shards) = server.shards().filter(|_| is_plain) else {
             return verdict;
         };
 

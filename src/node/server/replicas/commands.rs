@@ -1,13 +1,10 @@
-//! SYNC, PSYNC and REPLCONF, with which a Redis server replicates this service; and REPLICAOF, with
-//! which this service replicates a Redis server.
+//! SYNC, PSYNC and REPLCONF, with which a Redis server replicates this service.
 
 use std::sync::atomic::Ordering::Relaxed;
 
 use pontoon_engine::command::{Args, CommandError, args, quoted};
 use pontoon_engine::{region, tiering};
-use pontoon_keyspace::mutation::Mutation;
 use pontoon_keyspace::shard::Ownership;
-use pontoon_keyspace::system::Table;
 use pontoon_resp::ReplyBuffer;
 use pontoon_resp::number;
 
@@ -19,8 +16,6 @@ pub const COMMANDS: &[(&str, Handler)] = &[
     ("sync", |exec, args, out| sync(exec, args, out, false)),
     ("psync", |exec, args, out| sync(exec, args, out, true)),
     ("replconf", replconf),
-    ("replicaof", replicaof),
-    ("slaveof", replicaof),
 ];
 
 /// Handles SYNC and PSYNC. The reply is a full copy of the data, followed by the replication stream
@@ -93,7 +88,7 @@ fn sync(
 /// Refuses a copy that would have other keys than those that the client sees.
 fn check_slots(exec: &Exec<'_>) -> Result<(), CommandError> {
     let own = Ownership::of(&exec.core.ks.system);
-    let shards = exec.server.live.shards();
+    let shards = exec.server.shards();
     let has_shards = shards.is_some_and(|shards| own.is_some() || shards.needs_map());
     let wants_keys = exec.session.replication.rdb_filter.is_none();
     if has_shards && wants_keys && !crate::shards::speaks_cluster(exec.server, exec.session) {
@@ -246,76 +241,6 @@ fn replconf(
         }
     }
 
-    out.ok();
-    Ok(())
-}
-
-/// The longest host name, in bytes.
-const HOST_LEN_MAX: usize = 255;
-
-fn replicaof(
-    exec: &mut Exec<'_>,
-    args: Args<'_>,
-    out: &mut ReplyBuffer,
-) -> Result<(), CommandError> {
-    if crate::shards::has_slots(exec.server, exec.core) {
-        return Err(CommandError::new(
-            "ERR REPLICAOF not allowed in cluster mode.",
-        ));
-    }
-    if !exec.leading() {
-        return Err(CommandError::LOADING);
-    }
-    if region::is_standby(exec.core) {
-        return Err(crate::region::IS_STANDBY);
-    }
-
-    let table = Table::Settings as u8;
-    let name = replicaof::SETTING.as_bytes();
-    if args::is(args[1], "no") && args::is(args[2], "one") {
-        if exec.core.settings.follows {
-            exec.mutate_system(Mutation::SystemDel { table, name })?;
-            replicaof::end(exec.core)?;
-            exec.core.refresh_settings();
-            tracing::info!("replication from the source turned off");
-        }
-        out.ok();
-        return Ok(());
-    }
-
-    if exec.session.replication.is_replica {
-        return Err(CommandError::new(
-            "ERR Command is not valid when client is a replica.",
-        ));
-    }
-    let port = number::parse_i64(args[2]).and_then(|port| u16::try_from(port).ok());
-    let port = port.ok_or(CommandError::new("ERR Invalid master port"))?;
-    let host = std::str::from_utf8(args[1]).ok().filter(|host| {
-        host.len() <= HOST_LEN_MAX && !host.contains(|c: char| c.is_whitespace() || c.is_control())
-    });
-    let host = host.ok_or(CommandError::new("ERR Invalid master host"))?;
-
-    if replicaof::own_group::names_member(exec.server, host, port) {
-        return Err(replicaof::own_group::IS_OWN_MEMBER);
-    }
-
-    let same = |(h, p): (String, u16)| h.eq_ignore_ascii_case(host) && p == port;
-    if exec.server.follow.source().is_some_and(same) {
-        out.simple("OK Already connected to specified master");
-        return Ok(());
-    }
-
-    let value = format!("{host} {port}");
-    exec.mutate_system(Mutation::SystemPut {
-        table,
-        name,
-        value: value.as_bytes(),
-    })?;
-    exec.core.refresh_settings();
-    // Blocked commands would modify data that only the source may change from now on.
-    exec.core.unblock_all();
-
-    tracing::info!(source = value, "replication from a source turned on");
     out.ok();
     Ok(())
 }

@@ -105,7 +105,7 @@ impl Drop for Tally<'_> {
 
 /// Counts a command that ran, also within a transaction or a script.
 #[inline]
-pub(super) fn count(server: &Server, spec: &Spec, took: Duration, is_failure: bool) {
+pub(crate) fn count(server: &Server, spec: &Spec, took: Duration, is_failure: bool) {
     if is_failure {
         let [_, _, failed, _] = server.counters.calls.at(spec.id);
         failed.fetch_add(1, Relaxed);

@@ -8,8 +8,9 @@ use pontoon_engine::EngineState;
 use pontoon_engine::command::{Args, table};
 use pontoon_resp::ReplyBuffer;
 
+use super::parts;
 use super::steps::Step;
-use super::{DispatchResult, NOT_IN_MULTI, REPLIED, Request, Stop, execute, parts, refuse};
+use crate::dispatch::{DispatchResult, NOT_IN_MULTI, REPLIED, Request, Stop, execute, refuse};
 use crate::{Server, Session, shards};
 
 /// The kinds of internal request.

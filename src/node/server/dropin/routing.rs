@@ -8,7 +8,7 @@ use pontoon_engine::Role;
 use pontoon_engine::command::CommandError;
 use pontoon_engine::command::table::Properties;
 
-use super::{DispatchResult, Request, Stop};
+use crate::dispatch::{DispatchResult, Request, Stop};
 use crate::dropin::{self, waiting};
 use crate::forward::NO_PRIMARY;
 
