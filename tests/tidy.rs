@@ -1,7 +1,10 @@
 //! The style rules that every file follows, the patterns that may only become rarer, and the
-//! dependencies that crates must not have.
+//! dependencies that crates and the server's layers must not have.
 //!
 //! A self-test checks that each style rule rejects an example that breaks it.
+
+#[path = "tidy/layers.rs"]
+mod layers;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
