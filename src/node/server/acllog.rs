@@ -17,7 +17,7 @@ pub(crate) const MERGE_SEARCH_DEPTH: usize = 10;
 /// The kind of access that was denied.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, strum::IntoStaticStr)]
 #[strum(serialize_all = "lowercase")]
-pub enum Reason {
+pub(crate) enum Reason {
     Command,
     Key,
     Channel,
@@ -27,7 +27,7 @@ pub enum Reason {
 
 impl Reason {
     /// Returns the name that ACL LOG shows.
-    pub fn name(self) -> &'static str {
+    pub(crate) fn name(self) -> &'static str {
         self.into()
     }
 }
@@ -35,7 +35,7 @@ impl Reason {
 /// Where the denied command was run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, strum::IntoStaticStr)]
 #[strum(serialize_all = "lowercase")]
-pub enum Context {
+pub(crate) enum Context {
     Toplevel,
     Multi,
     #[strum(serialize = "lua")]
@@ -44,14 +44,14 @@ pub enum Context {
 
 impl Context {
     /// Returns the name that ACL LOG shows.
-    pub fn name(self) -> &'static str {
+    pub(crate) fn name(self) -> &'static str {
         self.into()
     }
 }
 
 /// One denial, or several identical ones.
 #[derive(Debug, Clone)]
-pub struct Entry {
+pub(crate) struct Entry {
     pub id: u64,
     pub count: u64,
     pub reason: Reason,
@@ -82,7 +82,7 @@ impl Entry {
 
 /// The denials of one node.
 #[derive(Debug, Default)]
-pub struct AclLog {
+pub(crate) struct AclLog {
     entries: VecDeque<Entry>,
     next_id: u64,
     pub(crate) bytes: usize,
@@ -90,7 +90,7 @@ pub struct AclLog {
 
 impl AclLog {
     /// Records a denial and assigns its id. Keeps at most `max` entries.
-    pub fn add(&mut self, mut new: Entry, max: usize) {
+    pub(crate) fn add(&mut self, mut new: Entry, max: usize) {
         // Copy the start of an overlong name instead of truncating the name in place, which would
         // keep its whole allocation of up to 512 MB.
         if new.object.len() > ACL_LOG_OBJECT_LEN_MAX {
@@ -137,12 +137,12 @@ impl AclLog {
     }
 
     /// Returns the entries, newest first.
-    pub fn iter(&self) -> impl ExactSizeIterator<Item = &Entry> {
+    pub(crate) fn iter(&self) -> impl ExactSizeIterator<Item = &Entry> {
         self.entries.iter()
     }
 
     /// Removes all entries. Their ids are not reused.
-    pub fn clear(&mut self) {
+    pub(crate) fn clear(&mut self) {
         self.entries.clear();
         self.bytes = 0;
     }

@@ -27,7 +27,7 @@ const NO_VERSION: u64 = u64::MAX;
 
 /// The user that a session runs as.
 #[derive(Clone)]
-pub struct Identity {
+pub(crate) struct Identity {
     user: Bytes,
     /// The user's ACL rules, cached from version `rules_version` of the user table.
     rules: Option<Arc<User>>,
@@ -44,7 +44,7 @@ impl Default for Identity {
 
 impl Identity {
     /// Creates the identity of the named user.
-    pub fn of(user: Bytes) -> Identity {
+    pub(crate) fn of(user: Bytes) -> Identity {
         Identity {
             user,
             rules: None,
@@ -54,13 +54,13 @@ impl Identity {
     }
 
     /// Returns the user's name.
-    pub fn user(&self) -> &Bytes {
+    pub(crate) fn user(&self) -> &Bytes {
         &self.user
     }
 
     /// Returns the user's ACL rules, for commands that check permissions themselves, such as SORT.
     /// Returns `None` if the user is unrestricted.
-    pub fn rules(&self) -> Option<Arc<User>> {
+    pub(crate) fn rules(&self) -> Option<Arc<User>> {
         if self.unrestricted_version == self.rules_version {
             return None;
         }
@@ -111,7 +111,7 @@ impl Identity {
 
 impl Session {
     /// Authenticates the session as `user`.
-    pub fn log_in(&mut self, user: &Bytes) {
+    pub(crate) fn log_in(&mut self, user: &Bytes) {
         self.client.credentials.set_validity(Validity::Unlimited);
         self.login.authenticated = true;
         self.set_user(user.clone());
@@ -126,7 +126,7 @@ impl Session {
 
 /// Checks that a session may run a request, and logs a denial. EXEC calls this again for each
 /// queued command.
-pub fn check(
+pub(crate) fn check(
     server: &Server,
     core: &mut EngineState,
     session: &mut Session,
@@ -164,7 +164,7 @@ pub fn check(
 }
 
 /// Counts a denied command and records it in ACL LOG.
-pub fn log_denied_command(
+pub(crate) fn log_denied_command(
     server: &Server,
     core: &EngineState,
     session: &Session,
@@ -185,7 +185,7 @@ pub fn log_denied_command(
 
 /// Counts a denial and records it in ACL LOG. Does nothing if the denial was already recorded
 /// before a slow script or transaction restarted on the worker thread.
-pub fn log_denial(
+pub(crate) fn log_denial(
     server: &Server,
     core: &EngineState,
     session: &Session,
@@ -252,7 +252,7 @@ pub(crate) fn log_len_max(core: &EngineState) -> usize {
 }
 
 /// Returns the error reply to a refused request.
-pub fn denial_error(denied: Denied, session: &Session, spec: &Spec) -> CommandError {
+pub(crate) fn denial_error(denied: Denied, session: &Session, spec: &Spec) -> CommandError {
     CommandError::text(format!(
         "NOPERM {}",
         acl::denial_message(denied, session.login.identity.user(), spec)
@@ -325,7 +325,7 @@ impl Server {
     /// Disconnects every client whose user name satisfies `matches`. Skips the client with the id
     /// `spared`, clients that are already closing (so that they get their last replies), and
     /// clients that this node forwards (the primary disconnects those).
-    pub fn disconnect(&self, matches: impl Fn(&Bytes) -> bool, spared: Option<u64>) {
+    pub(crate) fn disconnect(&self, matches: impl Fn(&Bytes) -> bool, spared: Option<u64>) {
         for client in self.clients.list() {
             let about = client.about.lock();
             let stays = about.closing || about.relayed || !matches(&about.user);

@@ -47,7 +47,7 @@ pub async fn watch(server: Weak<Server>) {
 
 /// Returns the value of `maxmemory-clients` in bytes. Returns `None` if it is unset, or is a
 /// percentage of an unlimited maxmemory.
-pub fn memory_limit(settings: &Settings) -> Option<usize> {
+pub(crate) fn memory_limit(settings: &Settings) -> Option<usize> {
     let text = settings.shown.get("maxmemory-clients")?;
     let bytes = match text.strip_suffix('%') {
         Some(percent) => settings.maxmemory.saturating_mul(percent.parse().ok()?) / 100,

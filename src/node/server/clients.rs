@@ -27,7 +27,7 @@ use crate::limits::SUBSCRIBER_BACKLOG_MAX;
 use crate::logins::Credentials;
 
 /// The shared part of a connection: its CLIENT LIST fields and its inbox of pushed messages.
-pub struct Client {
+pub(crate) struct Client {
     pub id: u64,
     pub addr: String,
     pub laddr: String,
@@ -93,7 +93,7 @@ pub struct Client {
 }
 
 /// The reply to a client that exceeds maxclients.
-pub const MAX_CLIENTS_ERROR: &[u8] = b"-ERR max number of clients reached\r\n";
+pub(crate) const MAX_CLIENTS_ERROR: &[u8] = b"-ERR max number of clients reached\r\n";
 
 /// The capabilities that a client announced with REPLCONF.
 #[derive(Debug, Clone, Copy, Default)]
@@ -131,10 +131,10 @@ const FIXED_BYTES: usize = 1800;
 const INBOX_IDLE_CAPACITY: usize = 128;
 
 /// The default of client-output-buffer-limit.
-pub const OUTPUT_LIMITS: &str = Setting::declared("client-output-buffer-limit").default;
+pub(crate) const OUTPUT_LIMITS: &str = Setting::declared("client-output-buffer-limit").default;
 
 /// The limits on a subscriber's unread messages: the class pubsub of client-output-buffer-limit.
-pub struct OutputLimits {
+pub(crate) struct OutputLimits {
     /// The hard limit in bytes. A client whose unread messages exceed it is disconnected at once.
     hard: AtomicUsize,
     /// The soft limit in bytes. A client whose unread messages exceed it for `seconds` is
@@ -157,7 +157,7 @@ impl Default for OutputLimits {
 
 impl OutputLimits {
     /// Applies a value of client-output-buffer-limit, in the format that CONFIG GET shows.
-    pub fn set(&self, text: &str) {
+    pub(crate) fn set(&self, text: &str) {
         let words: Vec<&str> = text.split_whitespace().collect();
         let class = words.chunks(4).find(|c| c[0] == "pubsub");
         let number = |at: usize| class.and_then(|c| c.get(at)?.parse::<u64>().ok());
@@ -180,7 +180,7 @@ impl OutputLimits {
 
 /// The mutable details of a client, for CLIENT LIST and INFO.
 #[derive(Debug, Clone, Default)]
-pub struct ClientInfo {
+pub(crate) struct ClientInfo {
     pub name: String,
     pub lib_name: String,
     pub lib_ver: String,
@@ -232,12 +232,12 @@ pub struct ClientInfo {
 
 impl ClientInfo {
     /// Returns the total number of channel, pattern and shard channel subscriptions.
-    pub fn all_subscriptions(&self) -> usize {
+    pub(crate) fn all_subscriptions(&self) -> usize {
         self.subscriptions + self.patterns + self.shard_subscriptions
     }
 
     /// Returns the total size of the connection's buffers, in bytes.
-    pub fn buffers(&self) -> usize {
+    pub(crate) fn buffers(&self) -> usize {
         let replies = self.output.max(self.room);
         self.input + self.input_free + self.args_bytes + self.multi_bytes + replies
     }
@@ -304,7 +304,7 @@ impl Client {
     }
 
     /// Queues a pushed message. A client that exceeds its output buffer limits is disconnected.
-    pub fn send(&self, message: Bytes) {
+    pub(crate) fn send(&self, message: Bytes) {
         let hard = &self.bounds.hard;
         let soft = &self.bounds.soft;
         let soft = soft.load(Ordering::Relaxed);
@@ -312,7 +312,7 @@ impl Client {
     }
 
     /// Like [`Client::send`], with a hard limit of `max` bytes and no soft limit.
-    pub fn send_within(&self, message: Bytes, max: usize) {
+    pub(crate) fn send_within(&self, message: Bytes, max: usize) {
         self.enqueue(message, max, 0);
     }
 
@@ -342,7 +342,7 @@ impl Client {
     }
 
     /// Takes the next pushed message. If there is none, `waker` is woken when one arrives.
-    pub fn receive(&self, waker: &Waker) -> Option<Bytes> {
+    pub(crate) fn receive(&self, waker: &Waker) -> Option<Bytes> {
         let mut inbox = self.inbox.lock();
         let message = inbox.messages.pop_front();
         match &message {
@@ -379,7 +379,7 @@ impl Client {
     }
 
     /// Disconnects the client.
-    pub fn kill(&self) {
+    pub(crate) fn kill(&self) {
         self.killed.store(true, Ordering::Release);
         self.wake();
     }
@@ -392,7 +392,7 @@ impl Client {
     }
 
     /// Wakes the client's task, so that it rechecks the condition that it waits for.
-    pub fn wake(&self) {
+    pub(crate) fn wake(&self) {
         if let Some(waker) = self.inbox.lock().waker.take() {
             waker.wake();
         }
@@ -411,13 +411,13 @@ impl Client {
     }
 
     /// Returns the number and total bytes of the messages in the inbox.
-    pub fn unread(&self) -> (usize, usize) {
+    pub(crate) fn unread(&self) -> (usize, usize) {
         let inbox = self.inbox.lock();
         (inbox.messages.len(), inbox.bytes)
     }
 
     /// Returns the client's total memory in bytes: `tot-mem` of CLIENT LIST.
-    pub fn memory(&self) -> usize {
+    pub(crate) fn memory(&self) -> usize {
         let buffers = self.about.lock().buffers() + self.footprint.http.get();
         FIXED_BYTES + buffers + self.unread().1 + self.names.bytes()
     }
@@ -434,11 +434,11 @@ impl Client {
         over_limit_since.is_some_and(|since| since.elapsed().as_secs() >= seconds.max(1))
     }
 
-    pub fn killed(&self) -> bool {
+    pub(crate) fn killed(&self) -> bool {
         self.killed.load(Ordering::Acquire)
     }
 
-    pub fn resp3(&self) -> bool {
+    pub(crate) fn resp3(&self) -> bool {
         self.proto.load(Ordering::Relaxed) == 3
     }
 }

@@ -4,25 +4,25 @@
 //! engine's `command/server_commands/` declares. Scripts and Redis replication have such lists in
 //! their own directories.
 
-pub mod acl;
-pub mod client;
+pub(crate) mod acl;
+pub(crate) mod client;
 mod client_filter;
-pub mod cluster;
-pub mod commandinfo;
+pub(crate) mod cluster;
+mod commandinfo;
 pub(crate) mod commandlog;
 pub mod config;
-pub mod connection;
-pub mod debug;
-pub mod info;
-pub mod latency;
-pub mod memory;
-pub mod migrate;
-pub mod pubsub;
+pub(crate) mod connection;
+pub(crate) mod debug;
+pub(crate) mod info;
+mod latency;
+pub(crate) mod memory;
+mod migrate;
+pub(crate) mod pubsub;
 mod sentinel;
-pub mod server;
-pub mod slowlog;
-pub mod tracking;
-pub mod transaction;
+pub(crate) mod server;
+pub(crate) mod slowlog;
+pub(crate) mod tracking;
+pub(crate) mod transaction;
 
 #[cfg(test)]
 mod tests;

@@ -83,7 +83,7 @@ enum Need {
 }
 
 /// A connection's state.
-pub struct Conn<S> {
+pub(crate) struct Conn<S> {
     stream: S,
     server: Arc<Server>,
     session: Session,
@@ -264,7 +264,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
     }
 
     /// Serves the client until the connection closes, and then releases its session.
-    pub async fn run(mut self) {
+    pub(crate) async fn run(mut self) {
         self.serve().await;
         self.close().await;
     }

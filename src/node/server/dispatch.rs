@@ -28,13 +28,11 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 
 pub(crate) use accounting::FURTHER_PART;
-pub use context::{Exec, Handler};
-pub use execute::{count_unblocked, execute};
-pub(crate) use execute::{log_if_slow, record, record_failure};
+pub(crate) use context::{Exec, Handler};
+pub(crate) use execute::{count_unblocked, execute, log_if_slow, record, record_failure};
 pub(crate) use repeat::LastCommand;
-pub(crate) use replies::{STRAYED, count_errors, exec_abort};
-pub use replies::{refuse, suppress_reply};
-pub use result::{Abort, Delay, DispatchResult, ProcedureKind};
+pub(crate) use replies::{STRAYED, count_errors, exec_abort, refuse, suppress_reply};
+pub(crate) use result::{Abort, Delay, DispatchResult, ProcedureKind};
 
 use pontoon_common::disk_space::Space;
 use pontoon_common::limits::QUEUED_BYTES_MAX;
@@ -60,7 +58,7 @@ pub(crate) const DISK_FULL: CommandError =
 const MEMORY_RETRY_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Runs one request of a session.
-pub fn run(
+pub(crate) fn run(
     server: &Server,
     core: &mut EngineState,
     session: &mut Session,
@@ -487,7 +485,7 @@ impl Request<'_> {
 
 /// Returns the error for a write while fewer standbys are reachable than min-replicas-to-write
 /// requires.
-pub fn check_min_replicas(
+pub(crate) fn check_min_replicas(
     server: &Server,
     core: &EngineState,
     flags: Flags,
@@ -499,7 +497,7 @@ pub fn check_min_replicas(
 }
 
 /// Returns the error for a command that cannot run for lack of disk space.
-pub fn check_disk_space(space: Space, flags: Flags) -> Option<CommandError> {
+pub(crate) fn check_disk_space(space: Space, flags: Flags) -> Option<CommandError> {
     match space {
         Space::Low if flags.intersects(Flags::DENYOOM) => Some(CommandError::new(
             "MISCONF the disk is nearly full; commands that add data are refused: delete keys to free space",
@@ -510,7 +508,7 @@ pub fn check_disk_space(space: Space, flags: Flags) -> Option<CommandError> {
 }
 
 /// Returns the end of the current CLIENT PAUSE, if the pause applies to a command with these flags.
-pub fn paused_until(core: &EngineState, flags: Flags) -> Option<Instant> {
+pub(crate) fn paused_until(core: &EngineState, flags: Flags) -> Option<Instant> {
     let remaining_ms = core.settings.paused_until.saturating_sub(core.now_ms());
     if remaining_ms == 0 {
         return None;
@@ -584,7 +582,7 @@ fn queue(
 
 /// Returns a NOPERM error, and records it in ACL LOG, if the configuration denies the command to
 /// all users. Admin sessions are exempt.
-pub fn check_restricted(
+pub(crate) fn check_restricted(
     server: &Server,
     core: &EngineState,
     session: &mut Session,
@@ -611,7 +609,7 @@ pub fn check_restricted(
 
 /// Whether the configuration denies a command to all users. Redirect mode always allows COMMAND and
 /// the read-only subcommands of CLUSTER, and the setting `sentinel` allows ROLE.
-pub fn is_restricted(server: &Server, spec: &Spec) -> bool {
+pub(crate) fn is_restricted(server: &Server, spec: &Spec) -> bool {
     let top = spec.container.map_or(spec, |id| id.spec());
     let is_disabled = spec.has_property(Properties::NEEDS_SCRIPTING)
         && !server.live.scripting.load(Relaxed)
@@ -635,7 +633,7 @@ pub fn is_restricted(server: &Server, spec: &Spec) -> bool {
 }
 
 /// Begins a transaction.
-pub fn begin_transaction(session: &mut Session) {
+pub(crate) fn begin_transaction(session: &mut Session) {
     session.multi = Some(Multi::default());
     session.execution.queue_error = None;
 }

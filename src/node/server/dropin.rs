@@ -27,15 +27,16 @@ pub(crate) use self::commands::{
     awaits_exit, handler_of, is_local_command, needs_no_majority, only_reports, request_reload,
     request_shutdown, save_after_flush,
 };
-pub use self::local::{Local, Rewrite, Running, TlsFiles, local_of};
+pub use self::local::{Local, Running, TlsFiles, local_of};
 pub use self::messages::{Question, ask_member};
-pub use self::saves::{History, Job, Saves, disconnect_clients};
+pub use self::saves::{Job, Saves, disconnect_clients};
 pub(crate) use self::saves::{apply_settings, check_appendonly, check_files, save_full_sync};
 pub use self::waiting::{start_waiting, stop_waiting};
 use crate::Server;
+pub(crate) use crate::commands::config::dropin::stored_settings;
 pub use crate::commands::config::dropin::{
     Configuration, Stamp, apply_configuration, canonical_name, normalize, parameter_names,
-    replace_users, stored_configuration, stored_entry, stored_settings, stored_stamp, write_stamp,
+    replace_users, stored_configuration, stored_entry, stored_stamp, write_stamp,
 };
 pub use crate::commands::config::tls_files::read_authorities;
 pub use crate::dispatch::renames::Renames;
@@ -45,7 +46,7 @@ pub use crate::replicas::save::{
     EARLIER_SERVER_FIELD, GROUP_FIELD, parse_earlier_server, report_saved_indexes,
     write_checkpoint, write_memory,
 };
-pub use crate::replicas::{wait_for_replicas, wait_for_replicas_at_shutdown};
+pub use crate::replicas::wait_for_replicas_at_shutdown;
 pub use crate::runtime_config::store_entry;
 
 /// The reply to a client that protected mode refuses. Its start is that of Redis's reply.

@@ -36,9 +36,9 @@ use crate::hooks::{ConnectionLoop, ShardMembership};
 use crate::limits::{PRIMARY_CONNECT_TIMEOUT, PRIMARY_WAIT_SECONDS_MAX};
 use crate::logins::tokens::Validity;
 
-pub use frames::{Framed, StateSender};
+pub(crate) use frames::{Framed, StateSender};
 pub use links::Links;
-pub use proxy::{ForwardOutcome, ReturnedSession, forward};
+pub(crate) use proxy::{ForwardOutcome, ReturnedSession, forward};
 
 pub(crate) use close::{CLOSE_TIMEOUT, close, disconnect};
 pub(crate) use links::serve_channels;
@@ -47,7 +47,7 @@ pub(crate) use retry::{all_requests, starts_with_blocking};
 pub(crate) const NO_PRIMARY: &str = "CLUSTERDOWN no primary is known at this moment: try again";
 
 /// Where the primary is.
-pub enum Primary {
+pub(crate) enum Primary {
     /// This node is the primary.
     Here,
     /// Another node is the primary: its id and a connection to it.
@@ -57,7 +57,7 @@ pub enum Primary {
 }
 
 /// Finds the primary, waiting up to `PRIMARY_WAIT_SECONDS_MAX` for an election.
-pub async fn wait_for_primary(server: &Server) -> Primary {
+pub(crate) async fn wait_for_primary(server: &Server) -> Primary {
     let search = async {
         let mut view = server.view.clone();
         let own_id = view.borrow().node_id;
@@ -111,7 +111,7 @@ async fn dial_primary(server: &Server, id: u64) -> Option<Stream> {
 }
 
 /// Finds the primary without waiting for an election.
-pub async fn find_primary(server: &Server) -> Primary {
+pub(crate) async fn find_primary(server: &Server) -> Primary {
     if server.engine.leading() {
         return Primary::Here;
     }
@@ -146,7 +146,7 @@ pub async fn wake_on_change(server: Weak<Server>) {
 /// Fields that an older node omits have their defaults.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Preamble {
+pub(crate) struct Preamble {
     /// The client's id, which it keeps at the primary.
     pub id: u64,
     pub addr: String,
@@ -344,7 +344,8 @@ impl Preamble {
     }
 
     /// Encodes the preamble as length-prefixed JSON.
-    pub fn encode(&self) -> Vec<u8> {
+    #[cfg(test)]
+    pub(crate) fn encode(&self) -> Vec<u8> {
         length_prefixed(self)
     }
 }
@@ -432,7 +433,7 @@ async fn refuse(mut stream: Stream, framed: bool, reply: &[u8]) {
 
 /// Serves an admin session, which is authenticated by certificate. It runs as the user `default`
 /// and may use restricted commands.
-pub async fn serve_admin(server: Arc<Server>, stream: Stream, addr: std::net::SocketAddr) {
+pub(crate) async fn serve_admin(server: Arc<Server>, stream: Stream, addr: std::net::SocketAddr) {
     let of_shards = server.shards().map_or(0, |shards| shards.sessions_max());
     let Some(client) = server.clients.add_admin(addr.to_string(), of_shards) else {
         return tracing::warn!(%addr, "admin connection refused: too many admin connections");
@@ -445,7 +446,7 @@ pub async fn serve_admin(server: Arc<Server>, stream: Stream, addr: std::net::So
 }
 
 /// Serves a connection on which another node forwards one session, or a link with many.
-pub async fn accept(server: Arc<Server>, mut stream: Stream) {
+pub(crate) async fn accept(server: Arc<Server>, mut stream: Stream) {
     match read_opening(&mut stream).await {
         Some(opening) if opening == links::GREETING => links::serve(server, stream).await,
         Some(opening) => serve_opening(server, stream, opening).await,

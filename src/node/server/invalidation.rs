@@ -19,7 +19,7 @@ use super::{Server, Session};
 use crate::hooks::ShardMembership;
 
 /// The channel on which RESP2 clients receive invalidations.
-pub const CHANNEL: &[u8] = b"__redis__:invalidate";
+pub(crate) const CHANNEL: &[u8] = b"__redis__:invalidate";
 
 /// What precedes the keys in a message of each protocol version.
 const RESP2_HEADER: &[u8] = b"*3\r\n$7\r\nmessage\r\n$20\r\n__redis__:invalidate\r\n";
@@ -78,18 +78,18 @@ fn encode(proto: Proto, keys: Option<&[Bytes]>) -> Bytes {
 }
 
 /// Returns the RESP3 message that invalidates one key.
-pub fn key_message(key: &Bytes) -> Bytes {
+pub(crate) fn key_message(key: &Bytes) -> Bytes {
     encode(Proto::Resp3, Some(std::slice::from_ref(key)))
 }
 
 /// Returns the message that invalidates all keys.
-pub fn flush_message(proto: Proto) -> Bytes {
+pub(crate) fn flush_message(proto: Proto) -> Bytes {
     encode(proto, None)
 }
 
 impl Server {
     /// Sends an invalidation to its clients, or to their redirect targets.
-    pub fn invalidate(&self, invalidation: &Invalidation) {
+    pub(crate) fn invalidate(&self, invalidation: &Invalidation) {
         let mut message = Message::new(encode(Proto::Resp3, invalidation.keys.as_deref()));
         for &(id, redirect) in &invalidation.to {
             let Some(client) = self.clients.get(id) else {
@@ -200,7 +200,7 @@ impl Session {
     }
 
     /// Turns tracking on with these options, or off for `None`.
-    pub fn track(&mut self, core: &mut EngineState, options: Option<Options>) {
+    pub(crate) fn track(&mut self, core: &mut EngineState, options: Option<Options>) {
         let id = self.client.id;
         // A client gets the broadcasts of its own shard directly.
         let is_beside_client = self.client.routed_from.get() == Some(&shard_of(id));

@@ -16,28 +16,28 @@
 //! `dispatch`, `session` and `pending_replies`.
 
 // Layer 1: what a connection is.
-pub mod acllog;
-pub mod allowlist;
-pub mod authorize;
-pub mod clients;
+mod acllog;
+mod allowlist;
+mod authorize;
+mod clients;
 mod cluster;
 pub mod durability;
 mod hooks;
-pub mod invalidation;
+mod invalidation;
 pub mod limits;
 pub mod logins;
-pub mod monitor;
-pub mod pending_replies;
-pub mod pubsub;
+mod monitor;
+mod pending_replies;
+mod pubsub;
 pub mod runtime_config;
-pub mod session;
+mod session;
 pub mod staleness;
-pub mod stats;
+mod stats;
 pub mod tls_policy;
 pub mod wait;
 
 // Layer 2: dispatch.
-pub mod dispatch;
+mod dispatch;
 
 // Layer 3: commands and features.
 pub mod client_eviction;
@@ -52,11 +52,11 @@ pub mod presence;
 pub mod region;
 pub mod replicaof;
 pub mod replicas;
-pub mod scripts;
+mod scripts;
 pub mod shards;
 
 // Layer 4: wiring.
-pub mod conn;
+mod conn;
 mod engine_events;
 pub mod handoff;
 pub mod listener;
@@ -74,11 +74,11 @@ use pontoon_engine::Engine;
 
 pub use clients::Clients;
 pub use cluster::{ClusterView, Dial, Peer, RaftStats};
-pub use monitor::Monitors;
-pub use pubsub::PubSub;
-pub use runtime_config::RuntimeConfig;
-pub use session::Session;
-pub use stats::Stats;
+use monitor::Monitors;
+use pubsub::PubSub;
+use runtime_config::RuntimeConfig;
+use session::Session;
+use stats::Stats;
 
 /// The server's settings from the node's configuration. They also initialize [`RuntimeConfig`].
 pub struct Options {
@@ -107,23 +107,23 @@ pub struct Options {
 /// The state that all connections share.
 pub struct Server {
     pub engine: Arc<Engine>,
-    pub options: Options,
-    pub clients: Clients,
+    options: Options,
+    clients: Clients,
     /// The publish/subscribe subscriptions.
-    pub hub: Arc<PubSub>,
+    hub: Arc<PubSub>,
     pub view: tokio::sync::watch::Receiver<ClusterView>,
     /// Connects to other nodes, to forward sessions.
-    pub relay: Arc<dyn Dial>,
-    pub started: Instant,
-    pub counters: stats::Counters,
-    pub stats: Stats,
+    relay: Arc<dyn Dial>,
+    started: Instant,
+    counters: stats::Counters,
+    stats: Stats,
     /// The settings that CONFIG SET can change at run time.
     pub live: RuntimeConfig,
-    pub monitors: Monitors,
+    monitors: Monitors,
     /// A copy of the engine's users that can be read while a script holds the engine lock.
     pub users: arc_swap::ArcSwap<pontoon_engine::command::acl::Users>,
-    pub acl_log: parking_lot::Mutex<acllog::AclLog>,
-    pub slowlog: parking_lot::Mutex<stats::slowlog::Slowlog>,
+    acl_log: parking_lot::Mutex<acllog::AclLog>,
+    slowlog: parking_lot::Mutex<stats::slowlog::Slowlog>,
     /// Returns the current statistics of the log, the store and Raft.
     pub facts: Arc<dyn Fn() -> RaftStats + Send + Sync>,
     /// The clients that are blocked in WAIT or WAITAOF.
@@ -139,10 +139,10 @@ pub struct Server {
     // The state of the features.
     pub presence: presence::Presence,
     /// The state of REPLICAOF, with which this service replicates a Redis server.
-    pub follow: replicaof::Follow,
+    follow: replicaof::Follow,
     /// The Redis replicas of this service: clients that have sent SYNC or PSYNC.
     pub replicas: replicas::Replicas,
-    pub scripts: scripts::Scripts,
+    scripts: scripts::Scripts,
     endpoints: OnceLock<endpoints::Endpoints>,
     http_clients: http::State,
     /// Set only in a drop-in server.

@@ -116,11 +116,6 @@ fn sockets() -> Arc<Semaphore> {
 }
 
 impl Pool {
-    /// Starts the threads.
-    pub fn start(threads: usize, server: Arc<Server>, tls: TlsAcceptor) -> std::io::Result<Pool> {
-        start_pool(threads, &server, Some(tls))
-    }
-
     fn of(workers: Vec<Worker>, server: &Server) -> Pool {
         Pool {
             replicated_threads: workers.len(),
@@ -177,7 +172,7 @@ impl Pool {
     }
 }
 
-/// Like [`Pool::start`]. Without `tls`, the threads serve only unencrypted clients.
+/// Starts the threads of a pool. Without `tls`, the threads serve only unencrypted clients.
 pub fn start_pool(
     threads: usize,
     server: &Arc<Server>,
@@ -584,7 +579,7 @@ async fn starts_tls_handshake(tcp: &TcpStream) -> bool {
 
 /// Sends `reply` and closes the connection. Closing it with unread requests would reset it, and the
 /// client might not see the reply.
-pub async fn refuse<S: tokio::io::AsyncRead + tokio::io::AsyncWrite + Unpin>(
+pub(crate) async fn refuse<S: tokio::io::AsyncRead + tokio::io::AsyncWrite + Unpin>(
     mut stream: S,
     reply: &[u8],
 ) {

@@ -31,7 +31,7 @@ use pontoon_settings::Setting;
 use crate::Server;
 use crate::stats::wall_us;
 pub(crate) use expiry::end_subscriber_grace;
-pub use keys::Fetch;
+use keys::Fetch;
 pub(crate) use keys::key_errors;
 
 pub(crate) const AUTH_CLIENTS: &Setting = Setting::declared("tls-auth-clients");
@@ -118,7 +118,7 @@ pub(crate) const TOKEN_IN_MULTI: CommandError =
 
 /// Returns the user name and password of a well-formed AUTH or HELLO. If HELLO has several AUTH
 /// options, the last one is used.
-pub fn credentials<'a>(name: &str, args: Args<'a>) -> Option<(&'a [u8], &'a [u8])> {
+pub(crate) fn credentials<'a>(name: &str, args: Args<'a>) -> Option<(&'a [u8], &'a [u8])> {
     match (name, args) {
         ("auth", [_, password]) => Some((b"default", password)),
         ("auth", [_, user, password]) => Some((user, password)),

@@ -28,7 +28,7 @@ const HELD_BYTES_MAX: usize = 256 * 1024;
 
 /// The clients that are running MONITOR.
 #[derive(Default)]
-pub struct Monitors {
+pub(crate) struct Monitors {
     clients: Mutex<BTreeMap<u64, Monitor>>,
     count: AtomicUsize,
     /// The service has shards, and plain clients.
@@ -85,7 +85,7 @@ impl Monitor {
 
 impl Monitors {
     /// Adds a client. Returns false if there are too many monitors.
-    pub fn add(&self, client: &Arc<Client>) -> bool {
+    pub(crate) fn add(&self, client: &Arc<Client>) -> bool {
         let mut clients = self.clients.lock();
         if clients.len() >= MONITORS_MAX {
             return false;
@@ -96,7 +96,7 @@ impl Monitors {
     }
 
     /// Removes a client after a disconnect or RESET.
-    pub fn remove(&self, id: u64) {
+    pub(crate) fn remove(&self, id: u64) {
         let mut clients = self.clients.lock();
         clients.remove(&id);
         self.count.store(clients.len(), Relaxed);
@@ -182,7 +182,7 @@ fn format_notice(notice: &str) -> Bytes {
 }
 
 /// Appends `text` in quotes, with Redis's escapes.
-pub fn quote(text: &[u8], into: &mut Vec<u8>) {
+fn quote(text: &[u8], into: &mut Vec<u8>) {
     into.push(b'"');
     for &byte in text {
         match byte {
@@ -203,7 +203,7 @@ const REDACTED: &[u8] = b"(redacted)";
 
 /// Returns a command's arguments with its secrets redacted, for MONITOR and the slow log. Returns
 /// `None` if the command never has secrets.
-pub fn redacted<'a>(name: &str, args: &[&'a [u8]]) -> Option<Vec<&'a [u8]>> {
+pub(crate) fn redacted<'a>(name: &str, args: &[&'a [u8]]) -> Option<Vec<&'a [u8]>> {
     let mut args = args.to_vec();
     match name {
         "auth" => args[1..].fill(REDACTED),

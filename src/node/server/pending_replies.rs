@@ -58,7 +58,7 @@ impl Withheld {
 }
 
 /// The unsent replies of one connection.
-pub struct PendingReplies {
+pub(crate) struct PendingReplies {
     /// Where commands write their replies.
     pub out: ReplyBuffer,
     spans: VecDeque<Span>,
@@ -79,7 +79,7 @@ pub struct PendingReplies {
 }
 
 impl PendingReplies {
-    pub fn new(proto: Proto) -> PendingReplies {
+    pub(crate) fn new(proto: Proto) -> PendingReplies {
         PendingReplies {
             out: ReplyBuffer::new(proto).budgeted(),
             spans: VecDeque::new(),
@@ -96,7 +96,7 @@ impl PendingReplies {
 
     /// Marks the end of the reply that was just written to `out`. The reply is held until `batch`
     /// is committed; 0 means that it depends on no batch.
-    pub fn mark(&mut self, era: u64, batch: u64) {
+    pub(crate) fn mark(&mut self, era: u64, batch: u64) {
         self.mark_as(era, batch, false);
     }
 
@@ -295,7 +295,7 @@ impl PendingReplies {
     }
 
     /// Moves the replies whose batches are committed to `ready`.
-    pub fn release(&mut self, outcome: impl Fn(u64, u64) -> Outcome) {
+    pub(crate) fn release(&mut self, outcome: impl Fn(u64, u64) -> Outcome) {
         if self.is_release_postponed() {
             return;
         }
@@ -420,11 +420,11 @@ impl PendingReplies {
     }
 
     /// Returns the bytes of all unsent replies.
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.out.len() + self.ready.len()
     }
 
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.len() == 0 && !self.is_withholding() && self.routed == 0
     }
 

@@ -46,7 +46,7 @@ type Subscribers = BTreeMap<u64, Subscription>;
 
 /// The three kinds of subscription.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Kind {
+pub(crate) enum Kind {
     Channel,
     Pattern,
     Shard,
@@ -121,24 +121,25 @@ struct State {
 
 /// All subscriptions of this node.
 #[derive(Default)]
-pub struct PubSub {
+pub(crate) struct PubSub {
     state: Mutex<State>,
     notify_flags: Mutex<u32>,
 }
 
 impl PubSub {
     /// Sets the flags of notify-keyspace-events.
-    pub fn set_notify(&self, flags: u32) {
+    pub(crate) fn set_notify(&self, flags: u32) {
         *self.notify_flags.lock() = flags;
     }
 
     /// Subscribes a client at once, also to the messages that are waiting for a commit.
-    pub fn subscribe(&self, kind: Kind, name: &[u8], client: &Arc<Client>) {
+    #[cfg(test)]
+    pub(crate) fn subscribe(&self, kind: Kind, name: &[u8], client: &Arc<Client>) {
         self.start(kind, name, client, 0);
     }
 
     /// Ends a subscription at once, also for the messages that are waiting for a commit.
-    pub fn unsubscribe(&self, kind: Kind, name: &[u8], client: u64) {
+    pub(crate) fn unsubscribe(&self, kind: Kind, name: &[u8], client: u64) {
         let State {
             current, census, ..
         } = &mut *self.state.lock();
@@ -147,7 +148,7 @@ impl PubSub {
     }
 
     /// Returns the number of subscriptions that a message to `channel` is delivered to.
-    pub fn receivers(&self, channel: &[u8], sharded: bool) -> usize {
+    pub(crate) fn receivers(&self, channel: &[u8], sharded: bool) -> usize {
         let maps = &self.state.lock().current;
         let direct = maps.direct(channel, sharded).map_or(0, Subscribers::len);
         if sharded {
@@ -158,7 +159,7 @@ impl PubSub {
 
     /// Returns the sorted channels that match `pattern` and have subscribers. Pattern subscriptions
     /// do not count.
-    pub fn channels(&self, pattern: Option<&[u8]>, sharded: bool) -> Vec<Bytes> {
+    pub(crate) fn channels(&self, pattern: Option<&[u8]>, sharded: bool) -> Vec<Bytes> {
         let maps = &self.state.lock().current;
         let map = if sharded {
             &maps.shards
@@ -176,7 +177,7 @@ impl PubSub {
     }
 
     /// Returns the number of a channel's subscribers, without pattern subscriptions.
-    pub fn subscribers(&self, channel: &[u8], sharded: bool) -> usize {
+    pub(crate) fn subscribers(&self, channel: &[u8], sharded: bool) -> usize {
         let maps = &self.state.lock().current;
         maps.direct(channel, sharded).map_or(0, Subscribers::len)
     }
@@ -199,7 +200,7 @@ impl PubSub {
     }
 
     /// Returns the number of patterns with subscribers.
-    pub fn patterns(&self) -> usize {
+    pub(crate) fn patterns(&self) -> usize {
         self.state.lock().current.patterns.len()
     }
 

@@ -15,7 +15,7 @@ pub(crate) mod file_load;
 mod follower;
 mod full_sync;
 mod guard;
-pub mod lease;
+pub(crate) mod lease;
 pub(crate) mod own_group;
 #[cfg(test)]
 mod tests;
@@ -43,7 +43,7 @@ use follower::Follower;
 use guard::EngineAccess;
 
 /// The setting that holds the source's host and port.
-pub const SETTING: &str = "replicaof";
+pub(crate) const SETTING: &str = "replicaof";
 /// The row of [`Table::Source`] with the replication offset that the data has reached.
 const OFFSET_ROW: &[u8] = b"place";
 /// The row that exists while the data is an incomplete copy of the source.
@@ -60,7 +60,7 @@ const MASTER_DOWN: CommandError = CommandError::new(
 
 /// The configured replication source.
 #[derive(Debug, Clone, Default)]
-pub struct Upstream {
+pub(crate) struct Upstream {
     /// The host and port, or `None` if replication is off.
     pub source: Option<(String, u16)>,
     /// Incremented whenever the source is set, so that threads for an earlier source stop.
@@ -70,7 +70,7 @@ pub struct Upstream {
 /// The state of the connection to the source, with Redis's names.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, strum::IntoStaticStr)]
 #[strum(serialize_all = "lowercase")]
-pub enum State {
+pub(crate) enum State {
     #[default]
     Connect,
     Connecting,
@@ -81,14 +81,14 @@ pub enum State {
 
 impl State {
     /// Returns the name that ROLE reports.
-    pub fn name(self) -> &'static str {
+    pub(crate) fn name(self) -> &'static str {
         self.into()
     }
 }
 
 /// The status of the connection to the source, for INFO and ROLE.
 #[derive(Debug, Clone, Default)]
-pub struct Link {
+pub(crate) struct Link {
     pub state: State,
     /// When data last arrived from the source.
     pub heard: Option<Instant>,
@@ -108,7 +108,7 @@ pub struct Link {
 
 /// A node's state of REPLICAOF.
 #[derive(Default)]
-pub struct Follow {
+pub(crate) struct Follow {
     upstream: watch::Sender<Upstream>,
     link: Mutex<Link>,
     /// The id of the most recently started replication thread. Ids are assigned in increasing
@@ -145,7 +145,7 @@ impl Unapplied {
 
 impl Follow {
     /// Applies the setting, which is `host port` or empty. The caller must hold the engine lock.
-    pub fn set(&self, text: &str) {
+    pub(crate) fn set(&self, text: &str) {
         let source = text.rsplit_once(' ');
         let source = source.and_then(|(host, port)| Some((host.to_string(), port.parse().ok()?)));
         self.upstream.send_modify(|upstream| {
@@ -156,12 +156,12 @@ impl Follow {
     }
 
     /// Returns the source's host and port, if replication is on.
-    pub fn source(&self) -> Option<(String, u16)> {
+    pub(crate) fn source(&self) -> Option<(String, u16)> {
         self.upstream.borrow().source.clone()
     }
 
     /// Returns the current status of the connection.
-    pub fn link(&self) -> Link {
+    pub(crate) fn link(&self) -> Link {
         self.link.lock().clone()
     }
 
@@ -197,7 +197,7 @@ fn is_replicaof(spec: &Spec) -> bool {
 
 /// Whether reads must be refused because the connection to the source is down and
 /// replica-serve-stale-data is `no`. Always false at a standby, which never connects to the source.
-pub fn stale(server: &Server, core: &EngineState) -> bool {
+pub(crate) fn stale(server: &Server, core: &EngineState) -> bool {
     let shown = &core.settings.shown;
     region::follows(core)
         && shown
@@ -210,7 +210,7 @@ pub fn stale(server: &Server, core: &EngineState) -> bool {
 
 /// Returns the error for a script with these declared flags that cannot run because the service is
 /// a replica.
-pub fn script_refusal(
+pub(crate) fn script_refusal(
     server: &Server,
     core: &EngineState,
     flags: Option<pontoon_script::ScriptFlags>,
@@ -287,7 +287,7 @@ fn remove_row(ctx: &mut Ctx<'_>, name: &[u8]) -> Result<(), CommandError> {
 ///
 /// # Errors
 /// Fails only if this node is not the primary.
-pub fn end(core: &mut EngineState) -> Result<(), CommandError> {
+pub(crate) fn end(core: &mut EngineState) -> Result<(), CommandError> {
     let is_partial = is_partial_copy(core);
     let mut ctx = core.ctx(0);
     if is_partial {

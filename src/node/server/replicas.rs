@@ -50,7 +50,7 @@ use pontoon_engine::command::propagate::Unit;
 use pontoon_keyspace::locks::Locks;
 use pontoon_resp::put_request;
 
-pub use self::acks::{serve_wait_commands, wait_for_replicas, wait_for_replicas_at_shutdown};
+pub use self::acks::{serve_wait_commands, wait_for_replicas_at_shutdown};
 use self::format::Recipient;
 use self::full_sync::{CopySource, FullSync, Origin};
 pub(crate) use self::key_file::KeyFile;
@@ -74,7 +74,7 @@ pub(crate) const TOO_MANY: CommandError =
     CommandError::new("ERR too many clients are reading the replication stream");
 
 /// A replica as ROLE reports it: its address, listening port and acknowledged offset.
-pub type ReplicaSummary = (String, u16, u64);
+pub(crate) type ReplicaSummary = (String, u16, u64);
 
 /// The Redis replicas that are connected to this node.
 #[derive(Default)]
@@ -203,7 +203,7 @@ impl Replicas {
 
     /// Adds a replica whose RDB file already includes every executed write, and starts recording
     /// later writes for it. Returns false if there are too many replicas.
-    pub fn add(&self, core: &mut EngineState, client: &Arc<Client>, port: u16) -> bool {
+    pub(crate) fn add(&self, core: &mut EngineState, client: &Arc<Client>, port: u16) -> bool {
         let Some(replica) = self.insert(core, client, port, true) else {
             return false;
         };
@@ -327,7 +327,7 @@ impl Replicas {
 
     /// Removes a disconnected replica. The engine stops recording commands for the replication
     /// stream when no replica needs them.
-    pub fn remove(&self, core: &mut EngineState, id: u64) {
+    pub(crate) fn remove(&self, core: &mut EngineState, id: u64) {
         let mut all = self.all.lock();
         if let Some(replica) = all.remove(&id) {
             replica.disconnected.store(true, Relaxed);
@@ -349,7 +349,7 @@ impl Replicas {
     }
 
     /// Returns all replicas, for ROLE.
-    pub fn list(&self) -> Vec<ReplicaSummary> {
+    pub(crate) fn list(&self) -> Vec<ReplicaSummary> {
         let all = self.statuses().into_iter();
         all.map(|r| (r.addr, r.port, r.offset)).collect()
     }
@@ -379,7 +379,7 @@ impl Replicas {
 
     /// Disconnects all replicas, because their stream cannot continue, for example after a
     /// failover.
-    pub fn end(&self) {
+    pub(crate) fn end(&self) {
         self.all.lock().values().for_each(|r| r.client.kill());
     }
 
@@ -439,20 +439,12 @@ pub async fn ping(server: Weak<Server>) {
     }
 }
 
-/// Encodes all data, including uncommitted writes, as an RDB file. `only` limits its content:
-/// `Some(true)` writes only the function libraries, and `Some(false)` neither keys nor libraries.
+/// Encodes all data, including uncommitted writes, as an RDB file that a client with these
+/// capabilities can load. `only` limits its content: `Some(true)` writes only the function
+/// libraries, and `Some(false)` neither keys nor libraries.
 ///
 /// # Errors
 /// Fails if the RDB writer fails. It writes to memory, so no I/O error can occur.
-pub fn copy(core: &EngineState, only: Option<bool>) -> io::Result<Vec<u8>> {
-    let announced = ReplicaCapabilities {
-        pontoon: true,
-        ..ReplicaCapabilities::default()
-    };
-    copy_for(core, only, announced)
-}
-
-/// Like [`copy`], in a format that a client with these capabilities can load.
 pub(crate) fn copy_for(
     core: &EngineState,
     only: Option<bool>,
@@ -465,4 +457,14 @@ pub(crate) fn copy_for(
         (target.map_err(io::Error::other)?, None),
         Vec::new(),
     )
+}
+
+/// Like [`copy_for`], for another Pontoon.
+#[cfg(test)]
+pub(crate) fn copy(core: &EngineState, only: Option<bool>) -> io::Result<Vec<u8>> {
+    let announced = ReplicaCapabilities {
+        pontoon: true,
+        ..ReplicaCapabilities::default()
+    };
+    copy_for(core, only, announced)
 }

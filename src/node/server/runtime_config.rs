@@ -26,7 +26,7 @@ use crate::logins::Logins;
 const KEEPALIVE_S: u64 = 120;
 
 /// The commands that `restricted-commands` denies to all users.
-pub struct Restricted {
+pub(crate) struct Restricted {
     /// The configured names, in lower case.
     names: Mutex<BTreeSet<String>>,
     /// For each command, whether it or its parent (CONFIG for CONFIG GET) is
@@ -37,7 +37,7 @@ pub struct Restricted {
 
 impl Restricted {
     /// Restricts the named commands.
-    pub fn new(names: BTreeSet<String>) -> Restricted {
+    pub(crate) fn new(names: BTreeSet<String>) -> Restricted {
         let restricted = Restricted {
             names: Mutex::default(),
             ids: table::all().map(|_| AtomicBool::new(false)).collect(),
@@ -47,7 +47,7 @@ impl Restricted {
     }
 
     /// Replaces the set of restricted commands.
-    pub fn set(&self, names: BTreeSet<String>) {
+    pub(crate) fn set(&self, names: BTreeSet<String>) {
         self.set_except(names, &[]);
     }
 
@@ -66,7 +66,7 @@ impl Restricted {
     }
 
     /// Returns the configured names, sorted.
-    pub fn names(&self) -> Vec<String> {
+    pub(crate) fn names(&self) -> Vec<String> {
         self.names.lock().iter().cloned().collect()
     }
 
@@ -78,36 +78,36 @@ impl Restricted {
 
 /// The settings for connections that can change at run time.
 pub struct RuntimeConfig {
-    pub restricted: Restricted,
+    pub(crate) restricted: Restricted,
     /// Whether SCRIPT and the EVAL family are enabled.
-    pub scripting: AtomicBool,
+    pub(crate) scripting: AtomicBool,
     /// Whether FUNCTION, FCALL and FCALL_RO are enabled.
-    pub functions: AtomicBool,
+    pub(crate) functions: AtomicBool,
     /// Standbys reply with `-MOVED` instead of forwarding.
-    pub redirect: AtomicBool,
+    pub(crate) redirect: AtomicBool,
     /// Subscribers are disconnected at a failover, so that their drivers know that messages may be
     /// lost.
-    pub close_subscribers: AtomicBool,
+    pub(crate) close_subscribers: AtomicBool,
     /// The addresses that may connect.
     pub allow: ArcSwap<Allow>,
     /// The TLS versions that clients may use.
     pub tls: TlsPolicy,
-    pub maxclients: AtomicUsize,
+    pub(crate) maxclients: AtomicUsize,
     /// Idle clients are disconnected after this many seconds; 0: never.
     pub timeout_s: AtomicU64,
     /// tcp-keepalive for new connections: the idle seconds before the first probe. 0 disables it.
-    pub keepalive_s: AtomicU64,
+    pub(crate) keepalive_s: AtomicU64,
     /// proto-max-bulk-len: the maximum length of one argument, in bytes.
-    pub bulk_len_max: AtomicUsize,
+    pub(crate) bulk_len_max: AtomicUsize,
     /// client-query-buffer-limit: the maximum length of one request, in bytes.
-    pub request_len_max: AtomicUsize,
+    pub(crate) request_len_max: AtomicUsize,
     /// busy-reply-threshold: how long a script may run before other clients get BUSY. 0 means
     /// never.
-    pub busy_after_ms: AtomicU64,
+    pub(crate) busy_after_ms: AtomicU64,
     /// DEBUG SET-DISABLE-DENY-SCRIPTS: scripts may call DEBUG PROTOCOL and DEBUG SLEEP.
-    pub debug_in_scripts: AtomicBool,
+    pub(crate) debug_in_scripts: AtomicBool,
     /// The `run_id` of INFO: 40 random hexadecimal digits, generated at each start.
-    pub run_id: String,
+    pub(crate) run_id: String,
     pub(crate) ordered_writes: AtomicBool,
     /// A copy of acllog-max-len, for a denial that happens without the engine's lock.
     pub(crate) acl_log_len_max: AtomicUsize,
@@ -123,7 +123,7 @@ pub struct RuntimeConfig {
 
 impl RuntimeConfig {
     /// Creates the settings at startup.
-    pub fn new(options: &Options) -> RuntimeConfig {
+    pub(crate) fn new(options: &Options) -> RuntimeConfig {
         let id: [u8; 20] = rand::random();
         RuntimeConfig {
             restricted: Restricted::new(options.restricted.clone()),
@@ -153,7 +153,7 @@ impl RuntimeConfig {
     }
 
     /// Whether the service speaks the protocol of Redis Cluster.
-    pub fn redirects(&self) -> bool {
+    pub(crate) fn redirects(&self) -> bool {
         self.redirect.load(Relaxed)
     }
 
@@ -175,17 +175,17 @@ impl RuntimeConfig {
     }
 
     /// Whether subscribers are disconnected by a failover.
-    pub fn closes_subscribers(&self) -> bool {
+    pub(crate) fn closes_subscribers(&self) -> bool {
         self.close_subscribers.load(Relaxed)
     }
 
     /// How long a script may run before other clients get BUSY. Zero means never.
-    pub fn busy_after(&self) -> Duration {
+    pub(crate) fn busy_after(&self) -> Duration {
         Duration::from_millis(self.busy_after_ms.load(Relaxed))
     }
 
     /// Stalls all commands until `deadline`, for DEBUG SLEEP. Raft and the log continue.
-    pub fn sleep_until(&self, deadline: Instant) {
+    pub(crate) fn sleep_until(&self, deadline: Instant) {
         let ms = deadline.saturating_duration_since(self.started).as_millis() as u64;
         // Round up, so that no other client resumes before the client that sent DEBUG SLEEP.
         self.asleep_until.fetch_max(ms + 1, Relaxed);

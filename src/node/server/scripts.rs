@@ -10,16 +10,16 @@
 //! A script whose keys are on several shards runs differently: without the engine lock, on a thread
 //! of the `pool`, from where `shards::coordinator::script` sends its commands to their keys.
 
-pub mod busy;
+pub(crate) mod busy;
 mod cache;
-pub mod caller;
+pub(crate) mod caller;
 pub(crate) mod commands;
 pub(crate) mod functions;
 pub(crate) mod host;
 pub(crate) mod pool;
 pub(crate) mod program;
 pub(crate) mod seeds;
-pub mod worker;
+pub(crate) mod worker;
 
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::sync::{OnceLock, mpsc};
@@ -37,11 +37,11 @@ use pontoon_script::ScriptFlags;
 use super::Server;
 use crate::dispatch::hooks::ScriptHooks;
 
-pub use cache::{CachedVm, Library, shebang};
+use cache::{CachedVm, Library, shebang};
 
 /// A server's scripting state.
 #[derive(Default)]
-pub struct Scripts {
+pub(crate) struct Scripts {
     /// The Lua VM, created on first use. It is locked only under the engine lock.
     pub machine: Mutex<Option<CachedVm>>,
     running: Mutex<Option<Running>>,
@@ -56,7 +56,7 @@ pub struct Scripts {
 
 /// A script that is running on the worker thread.
 #[derive(Debug, Clone)]
-pub struct Running {
+pub(crate) struct Running {
     /// The script's SHA-1 or the function's name.
     pub name: String,
     /// The command that started the script.
@@ -108,7 +108,7 @@ const BUSY_FUNCTION: CommandError = CommandError::new(
 
 impl Scripts {
     /// Returns the script that is running on the worker thread, if any.
-    pub fn running(&self) -> Option<Running> {
+    pub(crate) fn running(&self) -> Option<Running> {
         self.running.lock().clone()
     }
 
@@ -146,7 +146,7 @@ impl Scripts {
     /// # Errors
     /// Fails if no script is running, if the script has already written, or if SCRIPT KILL is used
     /// on a function or FUNCTION KILL on a script.
-    pub fn kill(
+    pub(crate) fn kill(
         &self,
         function: bool,
         kill: &std::sync::atomic::AtomicBool,
@@ -171,7 +171,7 @@ impl Scripts {
 
 impl Running {
     /// Returns the BUSY error that other clients get while this script runs.
-    pub fn busy(&self) -> CommandError {
+    pub(crate) fn busy(&self) -> CommandError {
         if self.function {
             BUSY_FUNCTION
         } else {

@@ -24,7 +24,7 @@ use super::shards::participant::wire::ScriptCall;
 
 /// Whether replies are sent to the client, as set by CLIENT REPLY.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub enum ReplyMode {
+pub(crate) enum ReplyMode {
     #[default]
     On,
     Off,
@@ -36,7 +36,7 @@ pub enum ReplyMode {
 
 /// A transaction that MULTI has opened and that has not been executed or discarded yet.
 #[derive(Clone, Default)]
-pub struct Multi {
+pub(crate) struct Multi {
     /// The queued commands, each as its list of arguments.
     pub queue: Vec<Vec<Bytes>>,
     pub bytes: usize,
@@ -52,7 +52,7 @@ pub struct Multi {
 
 /// The keys that a session watches.
 #[derive(Clone, Default)]
-pub struct Watch {
+pub(crate) struct Watch {
     /// Set when a watched key changes.
     pub dirty: Arc<AtomicBool>,
     /// The database number and name of each watched key.
@@ -66,7 +66,7 @@ pub struct Watch {
 }
 
 impl Watch {
-    pub fn dirty(&self) -> bool {
+    pub(crate) fn dirty(&self) -> bool {
         self.dirty.load(Ordering::Relaxed)
     }
 }
@@ -76,7 +76,7 @@ pub(crate) type Watchers = Arc<Mutex<BTreeMap<u16, u64>>>;
 
 /// The connection's handle on a blocked command.
 #[derive(Debug, Clone)]
-pub struct Blocked {
+pub(crate) struct Blocked {
     pub reply_slot: Arc<ReplySlot>,
     pub command: CommandId,
     /// 0 means no timeout.
@@ -86,7 +86,7 @@ pub struct Blocked {
 }
 
 /// One client's session.
-pub struct Session {
+pub(crate) struct Session {
     pub client: Arc<Client>,
     pub login: Login,
 
@@ -125,7 +125,7 @@ pub struct Session {
 
 /// The session's user, and whether the client has authenticated as that user.
 #[derive(Default)]
-pub struct Login {
+pub(crate) struct Login {
     pub identity: Identity,
     pub authenticated: bool,
     /// When the login timeout started, while the client still has to authenticate.
@@ -138,7 +138,7 @@ pub struct Login {
 
 /// The names that a session subscribes to. Change them through [`Session::subscriptions_mut`].
 #[derive(Default)]
-pub struct Subscriptions {
+pub(crate) struct Subscriptions {
     pub channels: BTreeSet<Bytes>,
     pub patterns: BTreeSet<Bytes>,
     pub shard_channels: BTreeSet<Bytes>,
@@ -147,14 +147,14 @@ pub struct Subscriptions {
 }
 
 impl Subscriptions {
-    pub fn count(&self) -> usize {
+    pub(crate) fn count(&self) -> usize {
         self.channels.len() + self.patterns.len() + self.shard_channels.len()
     }
 }
 
 /// The session's part of CLIENT TRACKING. The tracked keys are in the engine.
 #[derive(Default)]
-pub struct Tracking {
+pub(crate) struct Tracking {
     pub on: bool,
     /// Invalidations are redirected to another client.
     pub redirects: bool,
@@ -189,7 +189,7 @@ pub(crate) struct Place {
 
 /// The session's role in replication with a Redis server, and its REPLCONF options.
 #[derive(Default)]
-pub struct Replication {
+pub(crate) struct Replication {
     /// The client is a Redis replica of this service.
     pub is_replica: bool,
     /// The session runs the commands of the REPLICAOF source.
@@ -206,7 +206,7 @@ pub struct Replication {
 
 /// What a standby has learned from the primary for the current request.
 #[derive(Default)]
-pub struct Standby {
+pub(crate) struct Standby {
     /// If set, this node runs the request itself if it can.
     pub is_primary_unreachable: bool,
     /// The log index that this node must have applied for the read to be linearizable.
@@ -219,7 +219,7 @@ pub struct Standby {
 
 /// The conditions under which the current command runs.
 #[derive(Default)]
-pub struct Execution {
+pub(crate) struct Execution {
     /// The command is part of a transaction, a script or the stream of the REPLICAOF source. Such a
     /// command never blocks.
     pub is_nested: bool,
@@ -249,7 +249,7 @@ pub struct Execution {
 /// What a request keeps from one attempt to the next. It is reset once the request is answered, has
 /// blocked, or is sent to another node.
 #[derive(Debug, Clone, Copy, Default)]
-pub struct Attempts {
+pub(crate) struct Attempts {
     /// The request has been tried before.
     pub(crate) is_repeated: bool,
     pub(crate) commands: CommandCount,
@@ -319,7 +319,7 @@ impl CommandCount {
 
 /// The timestamps from which the durations of commands are computed.
 #[derive(Default)]
-pub struct Timing {
+pub(crate) struct Timing {
     /// When the last command finished.
     pub last_end: Option<Instant>,
     /// The start time for the next command in a pipeline, which is the end of the previous one.
@@ -338,7 +338,7 @@ impl Timing {
 
 /// A connection's buffer sizes in bytes; see the fields of [`crate::clients::ClientInfo`].
 #[derive(Debug, Clone, Copy, Default)]
-pub struct BufferSizes {
+pub(crate) struct BufferSizes {
     pub input: usize,
     pub input_free: usize,
     pub args: usize,
@@ -347,7 +347,7 @@ pub struct BufferSizes {
 }
 
 impl Session {
-    pub fn new(client: Arc<Client>) -> Session {
+    pub(crate) fn new(client: Arc<Client>) -> Session {
         Session {
             client,
             login: Login::default(),
@@ -405,7 +405,7 @@ impl Session {
     }
 
     /// Ends all subscriptions.
-    pub fn unsubscribe_all(&mut self, pubsub: &PubSub) {
+    pub(crate) fn unsubscribe_all(&mut self, pubsub: &PubSub) {
         for kind in [Kind::Channel, Kind::Pattern, Kind::Shard] {
             for name in std::mem::take(self.subscriptions_mut(kind)) {
                 pubsub.unsubscribe(kind, &name, self.client.id);
@@ -414,7 +414,7 @@ impl Session {
     }
 
     /// Forgets watched keys.
-    pub fn unwatch(&mut self) {
+    pub(crate) fn unwatch(&mut self) {
         self.watch = Watch::default();
         self.watchers = None;
     }
@@ -424,7 +424,7 @@ impl Session {
     }
 
     /// Resets the session to the state of a new connection, for RESET. The client id stays.
-    pub fn reset(&mut self, pubsub: &PubSub) {
+    pub(crate) fn reset(&mut self, pubsub: &PubSub) {
         self.unsubscribe_all(pubsub);
         self.unwatch();
         self.multi = None;

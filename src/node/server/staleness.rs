@@ -23,7 +23,7 @@ use super::Server;
 
 /// The time at which a read index was requested.
 #[derive(Debug, Clone, Copy)]
-pub struct RequestTime {
+pub(crate) struct RequestTime {
     at: Instant,
     boot_us: u64,
 }
@@ -57,7 +57,7 @@ impl From<Clock> for Freshness {
 
 impl Freshness {
     /// Returns the timestamp for a read index request that is about to be sent.
-    pub fn now(&self) -> RequestTime {
+    pub(crate) fn now(&self) -> RequestTime {
         RequestTime {
             at: Instant::now(),
             boot_us: self.clock.boottime_us(),
@@ -66,7 +66,7 @@ impl Freshness {
 
     /// Records that the primary answered the request sent at `requested` with the read index
     /// `index`, and that this node has applied the log up to that index.
-    pub fn confirm(&self, index: u64, requested: RequestTime) {
+    pub(crate) fn confirm(&self, index: u64, requested: RequestTime) {
         let mut last = self.last.lock();
         if last.is_none_or(|(_, before)| before.at < requested.at) {
             *last = Some((index, requested));
@@ -75,7 +75,7 @@ impl Freshness {
 
     /// Returns an upper bound on the age of this node's data in milliseconds, or `u64::MAX` if none
     /// is known. `applied` is the node's applied log index.
-    pub fn age_ms(&self, applied: u64) -> u64 {
+    pub(crate) fn age_ms(&self, applied: u64) -> u64 {
         if pontoon_common::fault_injection::is("stale-standby") {
             return 0;
         }
@@ -91,7 +91,7 @@ impl Freshness {
     }
 
     /// Whether every write acknowledged before `moment` has been applied here.
-    pub fn covers(&self, moment: Instant) -> bool {
+    pub(crate) fn covers(&self, moment: Instant) -> bool {
         let last = self.last.lock();
         last.is_some_and(|(_, requested)| requested.at >= moment)
     }

@@ -18,7 +18,7 @@ use pontoon_common::per_thread::PerThread;
 use pontoon_engine::EngineState;
 use pontoon_engine::command::table::{COUNT, CommandId};
 
-pub use self::counters::Counters;
+pub(crate) use self::counters::Counters;
 use self::slowlog::SizeLog;
 use self::tally::Unpublished;
 use crate::Server;
@@ -33,7 +33,7 @@ const LATENCY_NS_MAX: u64 = 1_000_000_000;
 
 /// The history of one latency event.
 #[derive(Debug, Clone, Default)]
-pub struct Series {
+pub(crate) struct Series {
     /// Pairs of a Unix second and its highest latency in milliseconds, oldest first.
     pub samples: VecDeque<(u64, u64)>,
     /// The highest latency so far, in milliseconds.
@@ -42,7 +42,7 @@ pub struct Series {
 
 /// Rates per second.
 #[derive(Debug, Clone, Copy, Default, PartialEq)]
-pub struct Rates {
+pub(crate) struct Rates {
     pub commands: u64,
     pub bytes_in: f64,
     pub bytes_out: f64,
@@ -57,7 +57,7 @@ struct Samples {
 }
 
 /// The statistics of one node.
-pub struct Stats {
+pub(crate) struct Stats {
     errors: Mutex<BTreeMap<Box<str>, u64>>,
     latencies: Mutex<Vec<Option<Histogram<u64>>>>,
     /// The setting latency-tracking: whether latencies are recorded per command.
@@ -109,7 +109,7 @@ impl Stats {
     }
 
     /// Returns the number of error replies for each error prefix, sorted by prefix.
-    pub fn errors(&self) -> Vec<(String, u64)> {
+    pub(crate) fn errors(&self) -> Vec<(String, u64)> {
         let errors = self.errors.lock();
         errors.iter().map(|(k, n)| (k.to_string(), *n)).collect()
     }
@@ -154,7 +154,7 @@ impl Stats {
     }
 
     /// Returns all latency events by name.
-    pub fn events(&self) -> BTreeMap<&'static str, Series> {
+    pub(crate) fn events(&self) -> BTreeMap<&'static str, Series> {
         self.events.lock().clone()
     }
 
@@ -170,7 +170,7 @@ impl Stats {
     }
 
     /// Resets the statistics for CONFIG RESETSTAT. The memory peak stays.
-    pub fn reset(&self) {
+    pub(crate) fn reset(&self) {
         self.errors.lock().clear();
         self.latencies.lock().fill(None);
         self.samples.lock().ring.clear();
@@ -179,7 +179,7 @@ impl Stats {
 
     /// Records the counters for INFO's instantaneous rates and updates the memory peak, at most
     /// once per `SAMPLE_INTERVAL`. `bytes` returns the current size of the data.
-    pub fn sample(&self, now: Instant, counts: Counts, bytes: impl FnOnce() -> u64) {
+    pub(crate) fn sample(&self, now: Instant, counts: Counts, bytes: impl FnOnce() -> u64) {
         let Some(mut samples) = self.samples.try_lock() else {
             return;
         };
@@ -207,7 +207,7 @@ impl Stats {
 
     /// Returns the rates per second from the oldest sample of the last `SAMPLES` intervals up to
     /// the current `counts`. If all samples are older than that, the newest one is the baseline.
-    pub fn rates(&self, counts: Counts) -> Rates {
+    pub(crate) fn rates(&self, counts: Counts) -> Rates {
         let samples = self.samples.lock();
         let now = Instant::now();
         let window = SAMPLE_INTERVAL * SAMPLES as u32;
@@ -230,7 +230,7 @@ impl Stats {
     }
 
     /// Updates the memory peak with the `current` bytes, and returns it.
-    pub fn peak(&self, current: u64) -> u64 {
+    pub(crate) fn peak(&self, current: u64) -> u64 {
         self.peak.fetch_max(current, Relaxed).max(current)
     }
 }
@@ -248,7 +248,7 @@ impl Server {
 }
 
 /// Returns the wall clock in Unix microseconds, for display only.
-pub fn wall_us() -> u64 {
+pub(crate) fn wall_us() -> u64 {
     std::time::SystemTime::now()
         .duration_since(std::time::UNIX_EPOCH)
         .map_or(0, |d| d.as_micros() as u64)

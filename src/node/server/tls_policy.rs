@@ -19,7 +19,7 @@ use super::clients::Client;
 
 /// A value of `tls-protocols`.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub enum Versions {
+pub(crate) enum Versions {
     /// The empty string: every supported version.
     #[default]
     Default,
@@ -30,7 +30,7 @@ pub enum Versions {
 /// A name in `tls-protocols` that is not a supported version.
 #[derive(Debug, thiserror::Error)]
 #[error("Unable to update TLS configuration: '{0}' is not supported; use TLSv1.2, TLSv1.3 or both")]
-pub struct UnsupportedVersion(String);
+pub(crate) struct UnsupportedVersion(String);
 
 impl std::str::FromStr for Versions {
     type Err = UnsupportedVersion;
@@ -58,7 +58,7 @@ impl std::str::FromStr for Versions {
 
 impl Versions {
     /// Returns the value as CONFIG GET shows it.
-    pub fn text(self) -> &'static str {
+    pub(crate) fn text(self) -> &'static str {
         match self {
             Versions::Default => "",
             Versions::Both => "TLSv1.2 TLSv1.3",
@@ -84,7 +84,7 @@ pub struct Listener {
     pub files: Pair,
     pub(crate) certificate: Arc<Certificate>,
     /// How long a session ticket is valid, in seconds.
-    pub ticket_lifetime_s: u32,
+    pub(crate) ticket_lifetime_s: u32,
     only_1_2: TlsAcceptor,
     only_1_3: TlsAcceptor,
 }
@@ -128,17 +128,17 @@ impl TlsPolicy {
         let _ = self.listener.set(listener);
     }
 
-    pub fn listener(&self) -> Option<&Listener> {
+    pub(crate) fn listener(&self) -> Option<&Listener> {
         self.listener.get()
     }
 
-    pub fn versions(&self) -> Versions {
+    pub(crate) fn versions(&self) -> Versions {
         self.state.lock().versions
     }
 
     /// Sets the allowed TLS versions. Clients that were accepted while the node was loading are
     /// disconnected if their version is not allowed.
-    pub fn set_versions(&self, versions: Versions) {
+    pub(crate) fn set_versions(&self, versions: Versions) {
         let mut state = self.state.lock();
         state.versions = versions;
         state.provisional.retain(|(client, version)| {
@@ -151,7 +151,7 @@ impl TlsPolicy {
     }
 
     /// Returns the acceptor for the next handshake, if only one version is allowed.
-    pub fn restricted_acceptor(&self) -> Option<&TlsAcceptor> {
+    pub(crate) fn restricted_acceptor(&self) -> Option<&TlsAcceptor> {
         let listener = self.listener.get()?;
         match self.versions() {
             Versions::Default | Versions::Both => None,
@@ -163,7 +163,12 @@ impl TlsPolicy {
     /// Returns whether the TLS version of a finished handshake is allowed; the setting may have
     /// changed during the handshake. If the node is `loading`, the client is checked again when the
     /// setting changes.
-    pub fn admit(&self, client: &Arc<Client>, version: ProtocolVersion, loading: bool) -> bool {
+    pub(crate) fn admit(
+        &self,
+        client: &Arc<Client>,
+        version: ProtocolVersion,
+        loading: bool,
+    ) -> bool {
         let mut state = self.state.lock();
         if loading {
             let clients = &mut state.provisional;

@@ -24,7 +24,7 @@ const REACHABLE_CACHE_TTL: Duration = Duration::from_millis(100);
 
 /// The end of a write in the replication stream.
 #[derive(Debug, Clone, Copy)]
-pub struct Mark {
+pub(crate) struct Mark {
     /// The number of the stream. The replicas of a later one have the write in their copies.
     pub stream: u64,
     pub offset: u64,
@@ -32,7 +32,7 @@ pub struct Mark {
 
 /// The log position that the standbys must reach.
 #[derive(Debug, Clone, Copy)]
-pub enum Target {
+pub(crate) enum Target {
     /// The log up to this index.
     Index(u64),
     /// An uncommitted batch. Once it commits, the target becomes the applied index at that time.
@@ -63,7 +63,7 @@ impl Target {
 
 /// The parameters of a WAIT or WAITAOF.
 #[derive(Debug, Clone, Copy)]
-pub struct WaitTarget {
+pub(crate) struct WaitTarget {
     pub target: Target,
     pub standbys: usize,
     /// The command is WAITAOF, whose reply has two numbers.
@@ -74,7 +74,7 @@ pub struct WaitTarget {
 
 impl WaitTarget {
     /// Returns the entry for the engine's queue of blocked clients. It has no keys.
-    pub fn block(&self) -> Block {
+    pub(crate) fn block(&self) -> Block {
         Block {
             keys: Vec::new(),
             kind: Kind::List,
@@ -88,7 +88,7 @@ impl WaitTarget {
 
     /// Writes the reply to WAIT or WAITAOF. WAITAOF's first number, for the local fsync, is always
     /// 1, because the primary has synced every committed write.
-    pub fn write(&self, out: &mut ReplyBuffer, standbys: usize) {
+    pub(crate) fn write(&self, out: &mut ReplyBuffer, standbys: usize) {
         if self.aof {
             out.array(2);
             out.int(1);
@@ -193,7 +193,7 @@ pub async fn waiter_added(acks: &Acks) {
 
 impl Acks {
     /// Adds a client that is blocked in the engine with this reply slot.
-    pub fn add(&self, client: u64, reply_slot: Arc<ReplySlot>, wait_target: WaitTarget) {
+    pub(crate) fn add(&self, client: u64, reply_slot: Arc<ReplySlot>, wait_target: WaitTarget) {
         self.waiting.lock().push(Waiter {
             client,
             reply_slot,
@@ -228,7 +228,7 @@ impl Server {
 
     /// Ends any blocking command of a client as if it had timed out. Returns whether it was
     /// blocked.
-    pub fn end_wait(&self, core: &mut EngineState, client: u64) -> bool {
+    pub(crate) fn end_wait(&self, core: &mut EngineState, client: u64) -> bool {
         let mut waiting = self.acks.waiting.lock();
         let at = waiting
             .iter()

@@ -6,7 +6,7 @@ use super::{Client, ClientInfo};
 use crate::durability::Choice;
 
 /// Formats a client's line of CLIENT LIST.
-pub fn line(client: &Client) -> String {
+pub(crate) fn line(client: &Client) -> String {
     let mut about = client.about.lock().clone();
     about.blocked |= client.is_blocked_elsewhere.load(Relaxed);
     let flags = flags(client, &about);

@@ -51,7 +51,7 @@ pub struct Clients {
     /// The bytes that all clients' subscriptions and watched keys take.
     names: Arc<AtomicUsize>,
     /// The output buffer limits, which all clients share.
-    pub bounds: Arc<OutputLimits>,
+    pub(crate) bounds: Arc<OutputLimits>,
     /// Limits the requests to other nodes to disconnect a client that are in progress.
     pub(crate) disconnects: Semaphore,
     /// When a primary last handed a forwarded session back to this node.
@@ -86,7 +86,13 @@ impl Clients {
     }
 
     /// Registers a new client. Returns `None` if there are `max` clients already.
-    pub fn add(&self, addr: String, laddr: String, fd: i32, max: usize) -> Option<Arc<Client>> {
+    pub(crate) fn add(
+        &self,
+        addr: String,
+        laddr: String,
+        fd: i32,
+        max: usize,
+    ) -> Option<Arc<Client>> {
         self.insert(self.allocate_id(), (addr, laddr), fd, Kind::Client, max)
     }
 
@@ -138,7 +144,7 @@ impl Clients {
 
     /// Registers the pseudo-client for the Redis server that this service replicates with
     /// REPLICAOF. Neither maxclients nor the allow-list applies to it.
-    pub fn add_source(&self, addr: String) -> Arc<Client> {
+    pub(crate) fn add_source(&self, addr: String) -> Arc<Client> {
         loop {
             let id = self.allocate_id();
             let addr = (addr.clone(), String::new());
@@ -235,7 +241,7 @@ impl Clients {
     }
 
     /// Wakes every client's task, so that it notices a change such as CLIENT UNPAUSE or a failover.
-    pub fn wake_all(&self) {
+    pub(crate) fn wake_all(&self) {
         let mut all: Vec<_> = self.all.lock().values().cloned().collect();
         // A fixed order keeps simulations deterministic.
         all.sort_unstable_by_key(|c| c.id);
@@ -263,7 +269,7 @@ impl Clients {
         self.remove(client.id);
     }
 
-    pub fn remove(&self, id: u64) {
+    pub(crate) fn remove(&self, id: u64) {
         let mut all = self.all.lock();
         if all
             .remove(&id)
@@ -292,22 +298,23 @@ impl Clients {
     }
 
     /// Returns the number of clients, including admin sessions.
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.all.lock().len()
     }
 
-    pub fn is_empty(&self) -> bool {
+    #[cfg(test)]
+    pub(crate) fn is_empty(&self) -> bool {
         self.len() == 0
     }
 
     /// Returns all clients, sorted by id.
-    pub fn list(&self) -> Vec<Arc<Client>> {
+    pub(crate) fn list(&self) -> Vec<Arc<Client>> {
         let mut list: Vec<_> = self.all.lock().values().cloned().collect();
         list.sort_by_key(|c| c.id);
         list
     }
 
-    pub fn get(&self, id: u64) -> Option<Arc<Client>> {
+    pub(crate) fn get(&self, id: u64) -> Option<Arc<Client>> {
         self.all.lock().get(&id).cloned()
     }
 }

@@ -20,7 +20,7 @@ use crate::dispatch::{self, Exec, Handler};
 use crate::limits::{USER_NAME_LEN_MAX, USERS_MAX};
 use crate::stats;
 
-pub const COMMANDS: &[(&str, Handler)] = &[
+pub(crate) const COMMANDS: &[(&str, Handler)] = &[
     ("acl|whoami", whoami),
     ("acl|cat", cat),
     ("acl|list", list),

@@ -21,7 +21,7 @@ use crate::durability::Choice;
 use crate::limits::CLIENT_NAME_LEN_MAX;
 use crate::session::ReplyMode;
 
-pub const COMMANDS: &[(&str, Handler)] = &[
+pub(crate) const COMMANDS: &[(&str, Handler)] = &[
     ("client|id", id),
     ("client|info", info),
     ("client|list", list),
@@ -42,7 +42,7 @@ pub const COMMANDS: &[(&str, Handler)] = &[
 
 /// Checks a client or library name: its length and, as in Redis, that it is printable and has no
 /// spaces. `text` is the error for an invalid character.
-pub fn check_name(name: &[u8], text: &str) -> Result<(), CommandError> {
+pub(crate) fn check_name(name: &[u8], text: &str) -> Result<(), CommandError> {
     if name.len() > CLIENT_NAME_LEN_MAX {
         return Err(CommandError::text(format!(
             "ERR a name cannot be longer than {CLIENT_NAME_LEN_MAX} bytes"

@@ -30,7 +30,7 @@ const MANAGED_SHARDS: CommandError = CommandError::new(
 const NO_MASTER: CommandError =
     CommandError::new("CLUSTERDOWN no primary is known at this moment: try again");
 
-pub const COMMANDS: &[(&str, Handler)] = &[
+pub(crate) const COMMANDS: &[(&str, Handler)] = &[
     ("cluster|info", |exec, args, out| {
         if_enabled(exec, args, out, info)
     }),

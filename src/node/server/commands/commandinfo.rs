@@ -11,7 +11,7 @@ use pontoon_resp::glob;
 
 use crate::dispatch::{Exec, Handler};
 
-pub const COMMANDS: &[(&str, Handler)] = &[
+pub(crate) const COMMANDS: &[(&str, Handler)] = &[
     ("command", |_, _, out| write_all_commands(out)),
     ("command|count", count),
     ("command|info", info),

@@ -35,9 +35,9 @@ use crate::{Server, authorize};
 use live::{ReadContext, WriteContext};
 use table::{HIDDEN, IMMUTABLE, PARAMETERS, PROTECTED, Parameter};
 
-pub use kinds::memory;
+pub(crate) use kinds::memory;
 
-pub const COMMANDS: &[(&str, Handler)] = &[
+pub(crate) const COMMANDS: &[(&str, Handler)] = &[
     ("config|get", get),
     ("config|set", set),
     ("config|resetstat", resetstat),
@@ -83,10 +83,10 @@ fn apply_parameter(writer: &mut WriteContext<'_>, parameter: &Parameter, value: 
 /// The values from this node's configuration that service settings have overridden. They are
 /// restored if those settings are rolled back.
 #[derive(Default)]
-pub struct Own(BTreeMap<String, String>);
+pub(crate) struct Own(BTreeMap<String, String>);
 
 /// Applies the service's current settings from the system table to this node.
-pub fn take(node_values: &mut Own, core: &mut EngineState, server: &Server) {
+pub(crate) fn take(node_values: &mut Own, core: &mut EngineState, server: &Server) {
     let settings: BTreeMap<String, String> = core
         .ks
         .system

@@ -19,7 +19,7 @@ use crate::logins::TOKEN_IN_MULTI;
 use crate::logins::tokens::{self, Validity};
 use crate::shards;
 
-pub const COMMANDS: &[(&str, Handler)] = &[
+pub(crate) const COMMANDS: &[(&str, Handler)] = &[
     ("auth", auth),
     ("hello", hello),
     ("ping", ping),

@@ -27,7 +27,7 @@ use crate::dispatch::{Exec, Handler};
 use crate::limits::{DEBUG_POPULATE_MAX, DEBUG_SLEEP_LOCKED_MAX};
 use crate::shards;
 
-pub const COMMANDS: &[(&str, Handler)] = &[("debug", debug)];
+pub(crate) const COMMANDS: &[(&str, Handler)] = &[("debug", debug)];
 
 /// The subcommands that reveal the state of keys. Their replies wait until earlier writes are
 /// committed.

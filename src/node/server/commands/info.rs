@@ -18,13 +18,13 @@ use crate::dispatch::{Exec, Handler};
 use crate::shards::{gather, guests};
 use crate::stats::tally;
 
-pub use memory::Memory;
-pub use sections::replication_id;
+pub(crate) use memory::Memory;
+pub(crate) use sections::replication_id;
 
-pub const COMMANDS: &[(&str, Handler)] = &[("info", info)];
+pub(crate) const COMMANDS: &[(&str, Handler)] = &[("info", info)];
 
 /// The Redis version that Pontoon reports and is compatible with.
-pub const REDIS_VERSION: &str = Setting::declared("reported-version").default;
+pub(crate) const REDIS_VERSION: &str = Setting::declared("reported-version").default;
 
 /// Writes one section's lines.
 type Write = fn(&Exec<'_>, &mut String);
@@ -104,7 +104,7 @@ fn field(text: &mut String, name: &str, value: impl std::fmt::Display) {
 }
 
 /// Formats a size in Redis's human-readable form, such as `5.47M`.
-pub fn human(bytes: u64) -> String {
+pub(crate) fn human(bytes: u64) -> String {
     let n = bytes as f64;
     match bytes {
         0..1024 => format!("{bytes}B"),

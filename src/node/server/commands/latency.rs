@@ -11,7 +11,7 @@ use pontoon_resp::ReplyBuffer;
 use crate::dispatch::{Exec, Handler};
 use crate::stats::{Series, tally, wall_us};
 
-pub const COMMANDS: &[(&str, Handler)] = &[
+pub(crate) const COMMANDS: &[(&str, Handler)] = &[
     ("latency|latest", latest),
     ("latency|history", history),
     ("latency|reset", reset),

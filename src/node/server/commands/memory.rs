@@ -9,7 +9,7 @@ use pontoon_resp::ReplyBuffer;
 use super::info::{Memory, human};
 use crate::dispatch::{Exec, Handler};
 
-pub const COMMANDS: &[(&str, Handler)] = &[
+pub(crate) const COMMANDS: &[(&str, Handler)] = &[
     ("memory|doctor", doctor),
     ("memory|stats", stats),
     ("memory|purge", purge),

@@ -34,7 +34,7 @@ use pontoon_resp_client::AsyncClient;
 use super::super::dispatch::{Exec, Handler};
 use crate::limits::MIGRATIONS_MAX;
 
-pub const COMMANDS: &[(&str, Handler)] = &[("migrate", migrate)];
+pub(crate) const COMMANDS: &[(&str, Handler)] = &[("migrate", migrate)];
 
 static PERMITS: Semaphore = Semaphore::const_new(MIGRATIONS_MAX);
 

@@ -14,7 +14,7 @@ use crate::dispatch::{Abort, Exec, Handler};
 use crate::pubsub::Kind;
 use crate::shards;
 
-pub const COMMANDS: &[(&str, Handler)] = &[
+pub(crate) const COMMANDS: &[(&str, Handler)] = &[
     ("publish", |exec, args, out| publish(exec, args, out, false)),
     ("spublish", |exec, args, out| publish(exec, args, out, true)),
     ("subscribe", |exec, args, out| {

@@ -14,7 +14,7 @@ use crate::endpoints::split;
 use crate::replicas::Position;
 use crate::wait::{Positions, Target, WaitTarget};
 
-pub const COMMANDS: &[(&str, Handler)] = &[
+pub(crate) const COMMANDS: &[(&str, Handler)] = &[
     ("time", time),
     ("role", role),
     ("lolwut", lolwut),

@@ -7,7 +7,7 @@ use pontoon_resp::number;
 
 use crate::dispatch::{Exec, Handler};
 
-pub const COMMANDS: &[(&str, Handler)] = &[
+pub(crate) const COMMANDS: &[(&str, Handler)] = &[
     ("slowlog|get", get),
     ("slowlog|len", len),
     ("slowlog|reset", reset),

@@ -12,7 +12,7 @@ use crate::clients::footprint::indexed_bytes;
 use crate::dispatch::{Exec, Handler};
 use crate::limits::TRACKING_PREFIXES_LEN_MAX;
 
-pub const COMMANDS: &[(&str, Handler)] = &[
+pub(crate) const COMMANDS: &[(&str, Handler)] = &[
     ("client|tracking", tracking),
     ("client|trackinginfo", trackinginfo),
     ("client|caching", caching),

@@ -19,7 +19,7 @@ use crate::session::Watch;
 use crate::shards::slots;
 use crate::{Server, Session, authorize};
 
-pub const COMMANDS: &[(&str, Handler)] = &[
+pub(crate) const COMMANDS: &[(&str, Handler)] = &[
     ("multi", multi),
     ("exec", exec),
     ("discard", discard),

@@ -22,7 +22,7 @@ const SMALL_ENTRY_LEN: usize = 4096;
 
 /// The context of one call of a connection or server command. The handler returns its outcome in
 /// the fields after `session`.
-pub struct Exec<'a> {
+pub(crate) struct Exec<'a> {
     pub server: &'a Server,
     pub core: &'a mut EngineState,
     pub session: &'a mut Session,
@@ -122,10 +122,10 @@ impl<'a> Exec<'a> {
     }
 
     /// Whether this node is the primary and is ready to execute writes.
-    pub fn leading(&self) -> bool {
+    pub(crate) fn leading(&self) -> bool {
         matches!(self.core.role, Role::Leading { .. })
     }
 }
 
 /// The handler of a connection or server command; see the `commands` module.
-pub type Handler = fn(&mut Exec<'_>, Args<'_>, &mut ReplyBuffer) -> Result<(), CommandError>;
+pub(crate) type Handler = fn(&mut Exec<'_>, Args<'_>, &mut ReplyBuffer) -> Result<(), CommandError>;

@@ -37,7 +37,7 @@ use crate::{Server, Session, authorize, monitor, wait};
 const REPLY_RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Runs a command that has passed all checks.
-pub fn execute(
+pub(crate) fn execute(
     server: &Server,
     core: &mut EngineState,
     session: &mut Session,
@@ -649,7 +649,7 @@ fn block_client(
 }
 
 /// Updates the statistics for a blocked command that was served, timed out or was interrupted.
-pub fn count_unblocked(
+pub(crate) fn count_unblocked(
     server: &Server,
     core: &EngineState,
     session: &Session,

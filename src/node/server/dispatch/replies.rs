@@ -90,7 +90,7 @@ fn prepend_invalidations(out: &mut ReplyBuffer, from: usize, keys: &[Bytes]) {
 }
 
 /// Discards the reply that starts at offset `from`, if CLIENT REPLY says so.
-pub fn suppress_reply(session: &mut Session, out: &mut ReplyBuffer, from: usize) {
+pub(crate) fn suppress_reply(session: &mut Session, out: &mut ReplyBuffer, from: usize) {
     match session.reply {
         ReplyMode::On => return,
         ReplyMode::Skip => session.reply = ReplyMode::On,
@@ -100,7 +100,7 @@ pub fn suppress_reply(session: &mut Session, out: &mut ReplyBuffer, from: usize)
 }
 
 /// Rejects a command before it runs, and aborts the open transaction, if any.
-pub fn refuse(
+pub(crate) fn refuse(
     server: &Server,
     session: &mut Session,
     spec: Option<&Spec>,

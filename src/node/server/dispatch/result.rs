@@ -9,7 +9,7 @@ use crate::session::Blocked;
 /// The outcome of dispatching a request. Unless it has replied or blocked, the request must be
 /// dispatched again.
 #[derive(Debug, Clone)]
-pub enum DispatchResult {
+pub(crate) enum DispatchResult {
     /// The reply has been written to the reply buffer.
     Replied {
         /// The number of the batch that must commit before the reply is sent, or 0 for none.
@@ -57,7 +57,7 @@ impl DispatchResult {
 
 /// The kinds of request that take several steps on other shards.
 #[derive(Debug, Clone, Copy)]
-pub enum ProcedureKind {
+pub(crate) enum ProcedureKind {
     /// A command such as INFO, which reports on all shards.
     Gather,
     Search,
@@ -71,7 +71,7 @@ pub enum ProcedureKind {
 
 /// Why a request is postponed.
 #[derive(Debug, Clone, Copy)]
-pub enum Delay {
+pub(crate) enum Delay {
     ClientPause,
     DebugSleep,
     /// The node will soon have memory for the write or the reply.
@@ -112,7 +112,7 @@ impl Delay {
 
 /// Why a transaction or script must be rolled back as a whole.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Abort {
+pub(crate) enum Abort {
     /// It restarts on the worker thread.
     SlowScript,
     /// It restarts once the index that it searches is ready.

@@ -20,7 +20,7 @@ pub(crate) fn parse_sleep(arg: &[u8]) -> Duration {
 /// Starts or continues a DEBUG SLEEP, which stalls all clients while Raft and the log keep running.
 /// Returns the time at which the sleep ends, or `None` if the command is not DEBUG SLEEP or the
 /// sleep is over. The DEBUG handler runs only after the sleep.
-pub fn start_or_continue_sleep(
+pub(crate) fn start_or_continue_sleep(
     server: &Server,
     session: &mut Session,
     spec: &Spec,

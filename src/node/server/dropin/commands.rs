@@ -51,7 +51,7 @@ const SAVE_IN_PROGRESS: CommandError = CommandError::new("ERR Background save al
 /// What a client asks of the process.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Action {
-    /// Run a job, and then decrement [`super::History::unfinished`].
+    /// Run a job, and then decrement [`super::saves::History::unfinished`].
     Write(Job),
     /// Save the data and load it again.
     Reload,

@@ -17,7 +17,7 @@ use super::{Process, Question, Renames, process_of, stored_settings};
 use crate::Server;
 
 /// Writes the configuration file.
-pub type Rewrite = Box<dyn Fn(&Running) -> anyhow::Result<()> + Send + Sync>;
+type Rewrite = Box<dyn Fn(&Running) -> anyhow::Result<()> + Send + Sync>;
 
 /// The configuration of this host.
 pub struct Local {

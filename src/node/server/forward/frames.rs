@@ -79,7 +79,7 @@ pub(super) fn refusal(bytes: &[u8]) -> BytesMut {
 /// Reports a session's state to the forwarding node. Each report is queued in order with the
 /// replies, and sent with the next flush.
 #[derive(Default)]
-pub struct StateSender {
+pub(crate) struct StateSender {
     out: Arc<Mutex<BytesMut>>,
     /// The last reported state.
     last: Option<SessionState>,
@@ -162,13 +162,13 @@ impl StateSender {
 }
 
 /// A stream whose outgoing bytes are put into frames.
-pub struct Framed {
+pub(crate) struct Framed {
     inner: Stream,
     out: Arc<Mutex<BytesMut>>,
 }
 
 impl Framed {
-    pub fn new(inner: Stream) -> (Framed, StateSender) {
+    pub(crate) fn new(inner: Stream) -> (Framed, StateSender) {
         let state_sender = StateSender::default();
         let out = state_sender.out.clone();
         (Framed { inner, out }, state_sender)

@@ -40,7 +40,7 @@ const UPSTREAM_BYTES: usize = 4 * 1024 + 2 * ReadLen::MAX;
 const NAME_OVERHEAD: usize = 64;
 
 /// The state of a session after forwarding has stopped.
-pub enum ForwardOutcome {
+pub(crate) enum ForwardOutcome {
     /// The connection must be closed.
     Over,
     /// The session continues on this node.
@@ -48,7 +48,7 @@ pub enum ForwardOutcome {
 }
 
 /// A forwarded session that continues on this node, because its primary handed it back or was lost.
-pub struct ReturnedSession {
+pub(crate) struct ReturnedSession {
     pub session: Preamble,
     /// The requests that this node must run or forward next: those that the former primary handed
     /// back without running them, and unanswered ones that are safe to repeat.
@@ -281,7 +281,7 @@ enum StopReason {
 /// Copies bytes between a client and the primary until the session ends or the primary is lost.
 /// Returns what happens to the session next, and whether the primary was lost before it answered
 /// any request.
-pub async fn forward<C: AsyncRead + AsyncWrite + Unpin>(
+pub(crate) async fn forward<C: AsyncRead + AsyncWrite + Unpin>(
     server: &Server,
     (socket, client): (&mut C, &Arc<Client>),
     node: u64,

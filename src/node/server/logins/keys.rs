@@ -42,7 +42,7 @@ const FETCH_TIMEOUT: Duration = Duration::from_secs(10);
 const ERROR_LEN_MAX: usize = 1000;
 
 /// Downloads an issuer's keys.
-pub type Fetch = fn(KeySource) -> BoxFuture<'static, anyhow::Result<KeySet>>;
+pub(super) type Fetch = fn(KeySource) -> BoxFuture<'static, anyhow::Result<KeySet>>;
 
 #[derive(Default)]
 pub(super) struct Keys {

@@ -28,7 +28,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The lease of the current or the most recent import.
 #[derive(Debug, Clone, Copy, Default)]
-pub struct Lease {
+pub(crate) struct Lease {
     /// The lease's id, which the importer chooses.
     id: u64,
     /// When the lease expires, in cluster time.
@@ -39,7 +39,7 @@ pub struct Lease {
 }
 
 impl Lease {
-    pub fn read(core: &EngineState) -> Lease {
+    pub(crate) fn read(core: &EngineState) -> Lease {
         let row = core.ks.system.table(Table::Source).get(IMPORT_LEASE);
         let words = row.into_iter().flat_map(|row| row.split(|b| *b == b' '));
         match words.filter_map(parse_u64).collect::<Vec<_>>()[..] {
@@ -53,7 +53,7 @@ impl Lease {
         }
     }
 
-    pub fn is_active(&self, core: &EngineState) -> bool {
+    pub(crate) fn is_active(&self, core: &EngineState) -> bool {
         self.until_ms > core.now_ms()
     }
 
@@ -78,7 +78,7 @@ fn put(row: &str) -> Mutation<'_> {
 
 /// Handles REPLCONF IMPORT. `args` is `BEGIN id suspend-expiry(0|1)`, `RENEW id unapplied` or `END
 /// id unapplied`.
-pub fn command(exec: &mut Exec<'_>, args: Args<'_>) -> Result<(), CommandError> {
+pub(crate) fn command(exec: &mut Exec<'_>, args: Args<'_>) -> Result<(), CommandError> {
     let &[verb, id, value] = args else {
         return Err(CommandError::SYNTAX);
     };

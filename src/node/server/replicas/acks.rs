@@ -22,7 +22,7 @@ const LAG_DEFAULT: u64 = 10;
 
 impl Replicas {
     /// Records a replica's REPLCONF ACK. `synced` is the offset up to which its AOF is on disk.
-    pub fn acknowledge(&self, id: u64, offset: u64, synced: u64) {
+    pub(crate) fn acknowledge(&self, id: u64, offset: u64, synced: u64) {
         if let Some(replica) = self.all.lock().get(&id) {
             let at = Instant::now();
             *replica.acknowledged.lock() = Some(Ack { offset, synced, at });
@@ -98,7 +98,7 @@ pub async fn serve_wait_commands(server: Weak<Server>) {
 
 /// Waits until every online Redis replica has acknowledged all writes. Returns false if `timeout`
 /// passes first. Clients must be paused.
-pub async fn wait_for_replicas(server: &Server, timeout: Duration) -> bool {
+async fn wait_for_replicas(server: &Server, timeout: Duration) -> bool {
     let waiting = async {
         while !have_all_writes(server, &mut *server.engine.locked().await) {
             tokio::time::sleep(POLL_INTERVAL).await;
@@ -107,7 +107,7 @@ pub async fn wait_for_replicas(server: &Server, timeout: Duration) -> bool {
     tokio::time::timeout(timeout, waiting).await.is_ok()
 }
 
-/// Like [`wait_for_replicas`], for at most `shutdown-timeout`.
+/// Like `wait_for_replicas`, for at most `shutdown-timeout`.
 pub async fn wait_for_replicas_at_shutdown(server: &Server) {
     if server.replicas.count(|_| true) == 0 {
         return;

@@ -12,7 +12,7 @@ use crate::dispatch::{Exec, Handler};
 use crate::limits::REPLICA_DATA_MAX;
 use crate::{replicaof, replicas};
 
-pub const COMMANDS: &[(&str, Handler)] = &[
+pub(crate) const COMMANDS: &[(&str, Handler)] = &[
     ("sync", |exec, args, out| sync(exec, args, out, false)),
     ("psync", |exec, args, out| sync(exec, args, out, true)),
     ("replconf", replconf),

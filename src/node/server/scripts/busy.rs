@@ -13,7 +13,7 @@ use crate::{Server, Session, authorize, dispatch};
 
 /// Returns the time from which other clients' requests get a BUSY error. Returns `None` if
 /// busy-reply-threshold is 0, in which case they wait for the script.
-pub fn starts_at(server: &Server) -> Option<Instant> {
+pub(crate) fn starts_at(server: &Server) -> Option<Instant> {
     let threshold = server.live.busy_after();
     // If the script is about to start, or a transaction is between two scripts, count from now.
     let started = server
@@ -31,7 +31,7 @@ pub(crate) fn current_error(server: &Server) -> Option<CommandError> {
 
 /// Answers a request without the engine lock. Returns false if the request must wait. `core` is an
 /// empty stand-in for the engine's state, which is enough for connection commands.
-pub fn answer(
+pub(crate) fn answer(
     server: &Server,
     core: &mut EngineState,
     session: &mut Session,

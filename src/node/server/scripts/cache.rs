@@ -24,7 +24,7 @@ use super::Scripts;
 use crate::limits::{LIBRARY_RELOAD_TIMEOUT, SCRIPTS_MAX, script_share};
 
 /// A library of functions.
-pub struct Library {
+pub(crate) struct Library {
     /// The source code, including its shebang line.
     pub code: Bytes,
     pub functions: Vec<Registered>,
@@ -38,7 +38,7 @@ struct CachedScript {
 }
 
 /// A Lua VM with its compiled scripts and libraries.
-pub struct CachedVm {
+pub(crate) struct CachedVm {
     pub vm: Vm,
     scripts: HashMap<String, CachedScript>,
     /// The total size of the compiled `scripts`, in bytes.
@@ -114,7 +114,7 @@ impl CachedVm {
     ///
     /// # Errors
     /// Fails if the script does not compile or its shebang line is invalid.
-    pub fn script(
+    pub(crate) fn script(
         &mut self,
         sha: &str,
         body: &[u8],
@@ -175,12 +175,12 @@ impl CachedVm {
     }
 
     /// Returns the libraries, by their names.
-    pub fn libraries(&self) -> &BTreeMap<Vec<u8>, Library> {
+    pub(crate) fn libraries(&self) -> &BTreeMap<Vec<u8>, Library> {
         &self.libraries
     }
 
     /// Finds a function by name, ignoring case.
-    pub fn function(&self, name: &[u8]) -> Option<&Registered> {
+    pub(crate) fn function(&self, name: &[u8]) -> Option<&Registered> {
         let (library, at) = self.functions.get(&name.to_ascii_lowercase())?;
         self.libraries.get(library)?.functions.get(*at)
     }
@@ -197,7 +197,7 @@ impl CachedVm {
     /// # Errors
     /// Fails if the shebang line is invalid, `check` rejects the name, or the code fails or
     /// registers no function.
-    pub fn load(
+    pub(crate) fn load(
         &self,
         code: &[u8],
         timeout: Duration,
@@ -220,7 +220,7 @@ impl CachedVm {
 
     /// Finds a function of `library` whose name is already registered by another library. Libraries
     /// for whose name `is_replaced` returns true are ignored.
-    pub fn collision<'l>(
+    pub(crate) fn collision<'l>(
         &self,
         library: &'l Library,
         is_replaced: impl Fn(&[u8]) -> bool,
@@ -278,7 +278,7 @@ impl CachedVm {
 
     /// Makes the functions of a library from [`CachedVm::load`] callable, after the library has
     /// been stored in the system table.
-    pub fn adopt(&mut self, name: Vec<u8>, library: Library, system: &System) {
+    pub(crate) fn adopt(&mut self, name: Vec<u8>, library: Library, system: &System) {
         if let Some(code) = system.table(Table::Libraries).get(&name) {
             let code = code.clone();
             self.libraries.insert(name, Library { code, ..library });
@@ -301,7 +301,7 @@ fn words(line: &[u8]) -> Option<Vec<String>> {
 ///
 /// # Errors
 /// Fails if the script starts with `#!` and that line is invalid.
-pub fn shebang(body: &[u8]) -> Result<(Option<ScriptFlags>, usize), CommandError> {
+pub(crate) fn shebang(body: &[u8]) -> Result<(Option<ScriptFlags>, usize), CommandError> {
     if !body.starts_with(b"#!") {
         return Ok((None, 0));
     }

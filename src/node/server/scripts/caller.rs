@@ -33,7 +33,7 @@ const NOT_PRIMARY: CommandError = CommandError::new(
 );
 
 /// A script or function call that is ready to run.
-pub struct Plan<'a> {
+pub(crate) struct Plan<'a> {
     /// The script's SHA-1 or the function's name.
     pub name: &'a str,
     pub script: Script,
@@ -52,7 +52,7 @@ pub struct Plan<'a> {
 /// # Errors
 /// Fails if `parse` rejects the number of keys, or if that number is negative or exceeds the number
 /// of remaining arguments.
-pub fn number_of_keys(
+pub(crate) fn number_of_keys(
     args: Args<'_>,
     parse: impl Fn(&[u8]) -> Result<i64, CommandError>,
 ) -> Result<usize, CommandError> {
@@ -67,7 +67,7 @@ pub fn number_of_keys(
 
 /// Sends an EVAL or FCALL command to the MONITOR clients before it runs. They then see it ahead of
 /// the commands that the script calls, and even if it fails.
-pub fn feed_monitors(exec: &mut Exec<'_>, command: Args<'_>) {
+pub(crate) fn feed_monitors(exec: &mut Exec<'_>, command: Args<'_>) {
     let monitors = &exec.server.monitors;
     let session = &mut *exec.session;
     if session.attempts.commands.is_next_new() && monitors.is_active() {
@@ -81,7 +81,7 @@ pub fn feed_monitors(exec: &mut Exec<'_>, command: Args<'_>) {
 /// # Errors
 /// Fails if the script is not allowed to run, times out, or is stopped by a loss of leadership. An
 /// error that the script itself raises is written to `out` instead.
-pub fn run(
+pub(crate) fn run(
     exec: &mut Exec<'_>,
     plan: &Plan<'_>,
     out: &mut ReplyBuffer,

@@ -27,7 +27,7 @@ use crate::limits::{SCRIPTS_BYTES_MAX, SCRIPTS_MAX, script_share};
 use crate::region::{find_script, keep_script};
 use crate::scripts::caller::{self, Plan, number_of_keys};
 
-pub const COMMANDS: &[(&str, Handler)] = &[
+pub(crate) const COMMANDS: &[(&str, Handler)] = &[
     ("eval", |exec, args, out| eval(exec, args, out, false)),
     ("eval_ro", |exec, args, out| eval(exec, args, out, true)),
     ("evalsha", |exec, args, out| evalsha(exec, args, out, false)),
@@ -274,7 +274,7 @@ fn debug(_: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), 
 
 /// Returns, in this order: the number of stored scripts, their total bytes, the Lua VM's memory in
 /// bytes, the number of libraries and the number of functions.
-pub fn stats(server: &Server, core: &EngineState) -> [u64; 5] {
+pub(crate) fn stats(server: &Server, core: &EngineState) -> [u64; 5] {
     let (count, bytes) = core.ks.system.table(Table::Scripts).size();
     let scripts = &server.scripts;
     let [memory, libraries, functions] =

@@ -26,7 +26,7 @@ use crate::limits::{LIBRARIES_BYTES_MAX, LIBRARIES_MAX, script_share};
 use crate::scripts::caller::{self, Plan, number_of_keys};
 use crate::scripts::{CachedVm, Library, Running};
 
-pub const COMMANDS: &[(&str, Handler)] = &[
+pub(crate) const COMMANDS: &[(&str, Handler)] = &[
     ("fcall", |exec, args, out| fcall(exec, args, out, false)),
     ("fcall_ro", |exec, args, out| fcall(exec, args, out, true)),
     ("function|load", load),
@@ -401,7 +401,7 @@ fn stats(exec: &mut Exec<'_>, _: Args<'_>, out: &mut ReplyBuffer) -> Result<(), 
 }
 
 /// Writes the reply to FUNCTION STATS. `running` is the function that is executing, if any.
-pub fn write_stats(server: &Server, running: Option<&Running>, out: &mut ReplyBuffer) {
+pub(crate) fn write_stats(server: &Server, running: Option<&Running>, out: &mut ReplyBuffer) {
     out.map(2);
     out.bulk(b"running_script");
     match running {

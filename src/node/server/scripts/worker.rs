@@ -16,7 +16,7 @@ use crate::limits::{SCRIPT_GAP, SCRIPT_RUN_MAX};
 use crate::{Server, Session};
 
 /// A command for the worker thread. Each connection has at most one at a time.
-pub struct Job {
+pub(crate) struct Job {
     server: Arc<Server>,
     session: Session,
     args: Vec<Bytes>,
@@ -25,14 +25,14 @@ pub struct Job {
 }
 
 /// The result of a [`Job`]: the session, which returns to its connection, and the command's reply.
-pub struct JobResult {
+pub(crate) struct JobResult {
     pub session: Session,
     /// `None` if the command could not run now. The connection then dispatches it again.
     pub reply: Option<Reply>,
 }
 
 /// A reply, with the batch (`era` and `wait`) that must commit before it is sent.
-pub struct Reply {
+pub(crate) struct Reply {
     pub bytes: BytesMut,
     pub proto: Proto,
     pub era: u64,
@@ -41,7 +41,7 @@ pub struct Reply {
 
 /// Passes a command to the worker thread. The returned receiver yields an error only if that thread
 /// could not start or has died.
-pub fn submit(
+pub(crate) fn submit(
     server: &Arc<Server>,
     session: Session,
     args: Vec<Bytes>,
@@ -99,7 +99,12 @@ fn serve(job: Job) {
 
 /// Runs a command with a slow script, holding the engine lock throughout. Returns `None` if the
 /// command has blocked, or cannot run now and must be dispatched again.
-pub fn run(server: &Server, session: &mut Session, args: &[Bytes], proto: Proto) -> Option<Reply> {
+pub(crate) fn run(
+    server: &Server,
+    session: &mut Session,
+    args: &[Bytes],
+    proto: Proto,
+) -> Option<Reply> {
     let mut core = server.engine.lock();
     lock_times::attribute(&mut core, Cause::SlowScript);
 

@@ -38,7 +38,7 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(2);
 /// How long a plain client's flush waits for a move, before it makes that start again.
 const FLUSH_WAIT_MAX: Duration = Duration::from_secs(3);
 
-pub const CROSS_SLOT: CommandError =
+pub(crate) const CROSS_SLOT: CommandError =
     CommandError::new("CROSSSLOT Keys in request don't hash to the same slot");
 const NO_MAP: CommandError =
     CommandError::new("CLUSTERDOWN this shard waits for the slot maps of all other shards");

@@ -7,7 +7,7 @@ use pontoon_engine::command::table;
 
 /// The INFO counters that connections update.
 #[derive(Default)]
-pub struct Counters {
+pub(crate) struct Counters {
     pub connections: AtomicU64,
     pub rejected: AtomicU64,
     /// The number of clients that were disconnected because of `maxmemory-clients` or because the
@@ -50,7 +50,7 @@ impl Counters {
     }
 
     /// Resets the counters for CONFIG RESETSTAT. As in Redis, `blocked` and the denial counts stay.
-    pub fn reset(&self) {
+    pub(crate) fn reset(&self) {
         let all = [
             &self.connections,
             &self.rejected,
@@ -75,7 +75,7 @@ impl Counters {
 }
 
 /// The counters of INFO commandstats, indexed by command ID.
-pub struct CommandCounters(Vec<[AtomicU64; 4]>);
+pub(crate) struct CommandCounters(Vec<[AtomicU64; 4]>);
 
 impl Default for CommandCounters {
     fn default() -> Self {

@@ -26,7 +26,7 @@ const FRAMING_LEN_MAX: usize = 15;
 
 /// The slow commands, newest first.
 #[derive(Default)]
-pub struct Slowlog {
+pub(crate) struct Slowlog {
     entries: VecDeque<Entry>,
     /// When each entry was added, in Unix microseconds. That orders the entries of several shards.
     pub(crate) times: VecDeque<u64>,
@@ -36,7 +36,7 @@ pub struct Slowlog {
 
 impl Slowlog {
     /// Records a command, and keeps at most `max` entries.
-    pub fn add(&mut self, args: Args<'_>, micros: u64, max: usize, addr: &str, name: &str) {
+    pub(crate) fn add(&mut self, args: Args<'_>, micros: u64, max: usize, addr: &str, name: &str) {
         let now_us = crate::stats::wall_us();
         self.times.push_front(now_us);
         self.entries.push_front(Entry {
@@ -53,7 +53,7 @@ impl Slowlog {
     }
 
     /// Drops the oldest entries until at most `max` remain and the log is within its size limit.
-    pub fn keep(&mut self, max: usize) {
+    pub(crate) fn keep(&mut self, max: usize) {
         while (self.entries.len() > max || self.bytes > log_bytes_max())
             && let Some(oldest) = self.entries.pop_back()
         {
@@ -85,7 +85,7 @@ impl Slowlog {
 }
 
 /// One slow command.
-pub struct Entry {
+pub(crate) struct Entry {
     pub id: u64,
     /// When the command ran, in Unix seconds.
     pub at: u64,

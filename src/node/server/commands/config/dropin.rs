@@ -242,7 +242,7 @@ pub fn normalize(
 }
 
 /// Returns the stored parameters: those of the file, as CONFIG SET and REPLICAOF have changed them.
-pub fn stored_settings(core: &EngineState) -> BTreeMap<String, String> {
+pub(crate) fn stored_settings(core: &EngineState) -> BTreeMap<String, String> {
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
     let rows = core.ks.system.table(Table::Settings).iter();
     rows.filter(|(name, _)| table::by_name(name).is_some())

@@ -111,7 +111,7 @@ fn parse_words(text: &str, words: &'static [&'static str]) -> Result<String, Par
 }
 
 /// Parses a number of bytes with one of Redis's units. Returns `None` if it is invalid.
-pub fn memory(text: &[u8]) -> Option<u64> {
+pub(crate) fn memory(text: &[u8]) -> Option<u64> {
     let digits = text.iter().take_while(|b| b.is_ascii_digit()).count();
     let factor: u64 = match text[digits..].to_ascii_lowercase().as_slice() {
         b"" | b"b" => 1,

@@ -19,7 +19,7 @@ const SYSTEM_ENTRY_OVERHEAD: usize = 160;
 
 /// A snapshot of memory use, in bytes.
 #[derive(Debug, Clone, Copy, Default)]
-pub struct Memory {
+pub(crate) struct Memory {
     /// The size that is compared with maxmemory: keys, values, the eviction policy's record of
     /// evicted keys, and the fixed `MEMORY_BASE`.
     pub data: u64,
@@ -55,7 +55,7 @@ impl Memory {
     }
 
     /// Memory allocated for anything but data, such as buffers and the caches of the log and store.
-    pub fn overhead(&self) -> u64 {
+    pub(crate) fn overhead(&self) -> u64 {
         self.allocated.saturating_sub(self.data)
     }
 }

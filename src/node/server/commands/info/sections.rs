@@ -560,7 +560,7 @@ fn source(exec: &Exec<'_>, text: &mut String, (host, port): (&str, u16), link: &
 
 /// Returns the `master_replid` to report when no Redis replication stream is active. It is derived
 /// from the cluster id, so failovers do not change it.
-pub fn replication_id(cluster_id: &str) -> String {
+pub(crate) fn replication_id(cluster_id: &str) -> String {
     use sha2::{Digest, Sha256};
     hex::encode(&Sha256::digest(cluster_id)[..20])
 }

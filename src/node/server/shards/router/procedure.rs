@@ -55,7 +55,7 @@ pub(super) fn start(
 
 /// A procedure's access to the shards. It works only in the connection's task.
 #[derive(Clone)]
-pub struct Caller {
+pub(crate) struct Caller {
     pub(crate) server: Arc<Server>,
     pub(crate) shards: Arc<Shards>,
     pub(crate) client: Arc<Client>,
