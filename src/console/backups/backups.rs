@@ -15,7 +15,7 @@ use pontoon_backup::inventory::Inventory;
 use pontoon_backup::key::{DatabaseKey, MasterKey};
 use pontoon_backup::manifest::Kind;
 use pontoon_backup::stall::stalled;
-use pontoon_backup::{ManifestCache, Repository, events};
+use pontoon_backup::{ManifestCache, Repository};
 use pontoon_console_db::Store;
 use pontoon_console_provisioning::backup::Backup;
 use pontoon_console_provisioning::provider::{Deployment, DiscoveredService};
@@ -132,7 +132,7 @@ pub struct Backups {
     pub(crate) events: Arc<EventLog>,
     pub(crate) rules: Arc<RulesCopier>,
     pub(crate) archives: Archives,
-    /// Serializes and limits backups.
+    /// Serializes each service's backups.
     pub(crate) locks: Turns,
     /// The cached manifests of archives.
     pub(crate) manifest_cache: Read,
@@ -234,7 +234,7 @@ impl Backups {
 
         let _guard = self.locks.of(id).await;
         // Limit the concurrency, because all services do this when the console starts.
-        let _permit = self.locks.logs.acquire().await;
+        let _permit = backup::job::LOGS.acquire().await;
 
         for (cluster, seen) in timelines {
             let repository = match self.open_repository(id, &cluster, false).await {
@@ -273,10 +273,11 @@ impl Backups {
         local.filter_map(|(cloud, r)| Some((r.backup_store.as_ref()?, (cloud, &r.id))))
     }
 
-    /// Verifies the newest full backup of a service in a child process.
-    pub(crate) async fn verify_newest_backup(&self, id: &str) -> Result<(), Error> {
+    /// Verifies the newest full backup of a service in a child process. Returns its log index and
+    /// its number of keys, or `None` if the service has no archive.
+    pub(crate) async fn verify_newest_backup(&self, id: &str) -> Result<Option<(u64, u64)>, Error> {
         let Some(timeline) = self.store.timelines(id)?.into_iter().next() else {
-            return Ok(());
+            return Ok(None);
         };
 
         let mut args = vec!["backup".into(), "prove".into(), "--output=json".into()];
@@ -293,9 +294,7 @@ impl Backups {
         let Verified { index, keys } =
             Verified::deserialize(output.pointer("/shards/0").unwrap_or(&output))
                 .context("invalid output from the backup verification")?;
-        self.events
-            .note(Some(id), "proof", &events::verified(index, keys));
-        Ok(())
+        Ok(Some((index, keys)))
     }
 }
 

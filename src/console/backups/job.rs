@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use async_trait::async_trait;
 
-use pontoon_backup::job::{Job, Owner, connect_sources};
+use pontoon_backup::job::{Job, LOGS, Owner, connect_sources};
 use pontoon_backup::manifest::{Kind, Manifest};
 use pontoon_backup::schedule::{Base, ranked_sources};
 use pontoon_backup::{Client, events, settings};
@@ -18,7 +18,7 @@ use pontoon_control::model::Node;
 use pontoon_supervisor::SavedSettings;
 
 use crate::backups::{Backups, UNVERIFIED, ensure_on};
-use crate::schedule::PRUNE_DUE;
+use crate::platform::PRUNE_DUE;
 
 /// How long a job waits for a data node to become reachable.
 const SOURCE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -47,7 +47,7 @@ impl Backups {
     pub(crate) async fn archive(&self, id: &str, base: Base) -> Result<Vec<Backup>, Error> {
         let deployment = self.started_deployment(id)?;
         let cluster = &deployment.cluster;
-        let log_permit = self.locks.logs.acquire().await.ok();
+        let log_permit = LOGS.acquire().await.ok();
         // The archiving interval is measured from the job's start, so that a slow full backup does
         // not postpone the next archiving of the log.
         let started_ms = now_ms();
@@ -68,8 +68,6 @@ impl Backups {
             repository: &repository,
             seen: timeline.map_or(0, |(_, seen)| *seen),
             base,
-            bases: &self.locks.bases,
-            catch_up: false,
         };
         let mut recorder = Recorder {
             backups: self,
@@ -85,6 +83,7 @@ impl Backups {
         if !recorder.added.is_empty() || matches!(result, Ok(true)) {
             recorder.commit(&started_ms.to_string())?;
         }
+        // There may be no room for the full backup that pruning normally follows.
         if result.as_ref().is_err_and(is_out_of_space) {
             self.store.set(&format!("{PRUNE_DUE}/{id}"), "1")?;
         }

@@ -17,6 +17,7 @@ mod listing;
 mod master_key;
 mod ownership;
 pub mod pending_forks;
+mod platform;
 pub mod quorum_loss;
 mod replaced;
 mod restore;
@@ -27,7 +28,7 @@ mod stopped;
 #[doc(hidden)]
 pub mod testing;
 mod timelines;
-pub mod turns;
+mod turns;
 mod window;
 
 pub use backups::{

@@ -1,16 +1,11 @@
-//! Deletes a service's backups after its plan's retention period, or later after a downgrade.
+//! How long a service's backups are kept: for its plan's retention period, or longer after a
+//! downgrade.
 //!
 //! Invariant: whatever could be restored just before a downgrade can be restored for the whole
 //! grace period after it.
 
 use serde::{Deserialize, Serialize};
 
-use pontoon_backup as backup;
-use pontoon_backup::history::{Fate, History, Timeline};
-use pontoon_backup::inventory::Inventory;
-use pontoon_backup::retention::{self, Period};
-use pontoon_backup::{Repository, events, findings};
-use pontoon_common::time::stamp;
 use pontoon_console_provisioning::catalog::Plan;
 use pontoon_console_provisioning::limits::HISTORY_DAYS_MAX;
 use pontoon_console_provisioning::restore_target::PointInTime;
@@ -19,8 +14,6 @@ use pontoon_control::deletion::Retention;
 use pontoon_control::model::Service;
 
 use crate::backups::{Backups, DAY_MS, GRACE_DAYS, GRACE_MS};
-use crate::timelines::RESTORED;
-use crate::{damage, replaced};
 
 /// The per-service setting that stores the [`Hold`].
 const HOLD: &str = "history-hold";
@@ -33,12 +26,6 @@ pub(crate) const REMOVED_SHARD: &str = "removed-shard";
 pub(crate) struct Hold {
     pub days: u32,
     pub until_ms: i64,
-}
-
-/// The archive of a timeline that the service may prune.
-struct OwnArchive {
-    repository: Repository,
-    inventory: Inventory,
 }
 
 impl Backups {
@@ -57,7 +44,7 @@ impl Backups {
 
     /// Returns the number of days for which the service's backups are currently kept. Returns
     /// `None` if its plan was removed from the catalog, in which case nothing is deleted.
-    fn retention_days(&self, service: &Service) -> anyhow::Result<Option<u32>> {
+    pub(crate) fn retention_days(&self, service: &Service) -> anyhow::Result<Option<u32>> {
         let held = self.held_days(&service.id)?;
         let plan = self.services.catalog.plan(&service.plan);
         Ok(plan.map(|plan| plan.history_days.max(held)))
@@ -122,159 +109,6 @@ impl Backups {
             None => Retention::Frozen,
         };
         Ok(retention.needs_removed_shard(removed_ms, at_ms.cast_unsigned()))
-    }
-
-    /// Deletes the backups and timelines that the retention period no longer needs.
-    pub(crate) async fn prune(&self, id: &str) -> Result<(), Error> {
-        // The lock is not held while full backups are read, because that would delay the log.
-        drop(self.lock_for_pruning(id).await?);
-        let Some(days) = self.retention_days(&self.services.service(id)?)? else {
-            return Ok(());
-        };
-        let period = Period::of_days(days, backup::now_ms());
-
-        let mut history = History {
-            current: self.services.cluster_of(id).unwrap_or_default(),
-            ..History::default()
-        };
-        let mut archives = Vec::new();
-        let mut result = Ok(());
-        for (cluster, seen) in self.store.timelines(id)?.into_iter().rev() {
-            // An archive that cannot be read stays, and does not block the pruning of the others.
-            let opened = self.open_for_pruning(id, &cluster, seen).await;
-            let archive = opened.unwrap_or_else(|error| {
-                result = Err(error);
-                None
-            });
-            let timeline =
-                self.describe_timeline(id, cluster, archive.as_ref(), &history.current)?;
-            history.timelines.push(timeline);
-            archives.push(archive);
-        }
-
-        let is_secured = match archives.last_mut() {
-            Some(Some(last)) if history.has_expirable(period) => {
-                retention::is_secured(&last.repository, &mut last.inventory).await?
-            }
-            _ => false,
-        };
-
-        let fates = history.fates(period, is_secured);
-        for (archive, fate) in archives.into_iter().zip(fates) {
-            if let Some(archive) = archive {
-                result = result.and(self.apply(id, archive, fate, days, period).await);
-            }
-        }
-        result
-    }
-
-    /// Opens a timeline's archive and reads every manifest again. Returns `None` if the service's
-    /// directory is a copy of another one, whose cluster owns the archive and may still need it.
-    async fn open_for_pruning(
-        &self,
-        id: &str,
-        cluster: &str,
-        seen: u64,
-    ) -> Result<Option<OwnArchive>, Error> {
-        self.manifest_cache.forget(cluster);
-        let repository = self.open_repository(id, cluster, false).await?;
-        if !self.try_claim(id, &repository).await? {
-            return Ok(None);
-        }
-
-        let mut inventory = Inventory::read(&repository, seen).await?;
-        let verified = self.verified_backups(id, cluster)?;
-        findings::import_verified(&repository, &mut inventory, &verified).await?;
-        Ok(Some(OwnArchive {
-            repository,
-            inventory,
-        }))
-    }
-
-    fn describe_timeline(
-        &self,
-        id: &str,
-        cluster: String,
-        archive: Option<&OwnArchive>,
-        current: &str,
-    ) -> anyhow::Result<Timeline> {
-        let coverage = archive.and_then(|archive| archive.inventory.coverage());
-        let replaced_ms = self.replaced_ms(id, &cluster)?;
-        let replaced_ms = replaced_ms.or(coverage.map(|range| range.to_ms));
-        let replaced_ms = replaced_ms.filter(|_| cluster != current);
-
-        let grace_end = replaced_ms.map_or(0, |ms| ms + GRACE_MS.cast_unsigned());
-        Ok(Timeline {
-            cluster,
-            coverage,
-            until_ms: replaced_ms.unwrap_or(0),
-            kept_until_ms: if archive.is_some() {
-                grace_end
-            } else {
-                u64::MAX
-            },
-            is_inherited: false,
-        })
-    }
-
-    /// Carries out the `fate` of an archive, which was decided for a retention of `days`.
-    async fn apply(
-        &self,
-        id: &str,
-        archive: OwnArchive,
-        fate: Fate,
-        days: u32,
-        period: Period,
-    ) -> Result<(), Error> {
-        let OwnArchive {
-            repository,
-            mut inventory,
-        } = archive;
-        let cluster = repository.service();
-        if fate == Fate::Keep {
-            return Ok(());
-        }
-
-        let mut anchor = None;
-        if fate == Fate::Prune {
-            anchor = retention::find_anchor(&repository, &mut inventory, period).await?;
-            self.report_damage(id, cluster, &inventory)?;
-        }
-
-        // The plan may have changed meanwhile, or a restore may have started a grace period.
-        let _guard = self.lock_for_pruning(id).await?;
-        let restored_ms = self
-            .store
-            .json::<u64>(&format!("{RESTORED}/{id}"))
-            .ok()
-            .flatten();
-        if restored_ms >= Some(period.now_ms)
-            || self.retention_days(&self.services.service(id)?)? != Some(days)
-        {
-            return Ok(());
-        }
-
-        if fate == Fate::Expire {
-            // Queue the archive for the task that removes the archives of deleted services, because
-            // that task resumes after an interruption.
-            self.store.bury_timeline(id, cluster, now_ms())?;
-            self.store.unset(&replaced::setting(id, cluster))?;
-            self.store.unset(&damage::setting(id, cluster))?;
-            let end = inventory.coverage().map_or(0, |range| range.to_ms);
-            let text = format!("deleted the expired backups up to {}", stamp(end));
-            self.events.note(Some(id), "backup", &text);
-            return Ok(());
-        }
-
-        let current = Inventory::read(&repository, inventory.newest).await?;
-        let deleted = retention::prune(&repository, &current, anchor).await?;
-        // Bring the cached inventory up to date, because the lists of backups come from it.
-        Inventory::read(&repository, current.newest).await?;
-        if deleted > 0 {
-            self.events
-                .note(Some(id), "backup", &events::pruned(period.from_ms));
-        }
-        Ok(())
     }
 
     /// Whether the service offers point-in-time restore.

@@ -1,32 +1,27 @@
-//! The backup schedule: decides when backups are due, limits how many run at once, and verifies and
-//! prunes them afterwards.
-//!
-//! Each service runs one backup at a time, and the total across all services is also limited. A
-//! slow full backup never blocks the log archiving of another service.
+//! Hosts the controller of scheduled backups ([`pontoon_reconciler::backups`]) for each service,
+//! and runs the console's other periodic work on its archives.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use tokio::sync::OwnedMutexGuard;
+use tokio::sync::Notify;
+use tokio::time::MissedTickBehavior;
 
-use pontoon_backup::events::{self, LastFailure};
-use pontoon_backup::schedule::{
-    LastBackups, Situation, due_job, is_base_due, retry_delay, verify_retry_delay,
-};
+use pontoon_backup::schedule::{Base, is_base_due};
 use pontoon_console_provisioning::task_failures::TaskFailures;
 use pontoon_console_provisioning::{Error, now_ms};
 use pontoon_console_service_admin::users::Users;
 use pontoon_control::model::{DesiredState, Overview, Service};
+use pontoon_reconciler::backups::{Controller, Failure, Job, LastBackups, Spec, prune, verify};
 
-use crate::backups::{Backups, UNVERIFIED};
+use crate::backups::Backups;
 use crate::interruptions::JobStart;
+use crate::platform::Host;
 use crate::replaced;
 use crate::retention::REMOVED_SHARD;
 
 /// How often the schedule is checked.
 pub(crate) const POLL_INTERVAL: Duration = Duration::from_secs(10);
-/// The per-service setting that requests pruning, because a backup has run out of space.
-pub(crate) const PRUNE_DUE: &str = "prune-due";
 
 impl Backups {
     /// Whether the service's daily full backup is due.
@@ -42,21 +37,9 @@ impl Backups {
     }
 
     /// Reads a Unix time in milliseconds from a per-service setting. Returns 0 if it is not set.
-    fn stored_time_ms(&self, setting: &str, id: &str) -> anyhow::Result<u64> {
+    pub(crate) fn stored_time_ms(&self, setting: &str, id: &str) -> anyhow::Result<u64> {
         let text = self.store.setting(&format!("{setting}/{id}"))?;
         Ok(text.and_then(|text| text.parse().ok()).unwrap_or(0))
-    }
-
-    /// Locks a service's archive once no restore or fork is reading it.
-    pub(crate) async fn lock_for_pruning(&self, id: &str) -> Result<OwnedMutexGuard<()>, Error> {
-        loop {
-            let guard = self.locks.of(id).await;
-            if self.services.service(id)?.restore.is_empty() && !self.pending_forks.has_source(id) {
-                return Ok(guard);
-            }
-            drop(guard);
-            tokio::time::sleep(POLL_INTERVAL).await;
-        }
     }
 }
 
@@ -102,10 +85,8 @@ pub async fn keep(backups: Arc<Backups>, id: String) {
         tracing::warn!(service = id, %error, "cannot remove unfinished backup files yet");
     }
 
-    // These run concurrently, so that a slow verification does not delay archiving.
     tokio::join!(
-        keep_archived(&backups, &service),
-        keep_verified(&backups, &service),
+        control(&backups, &service),
         backups.repair_archives(&id),
         replaced::keep_archived(&backups, &service)
     );
@@ -114,257 +95,115 @@ pub async fn keep(backups: Arc<Backups>, id: String) {
     backups.locks.forget(&replaced::lock_name(&id));
 }
 
-async fn keep_archived(backups: &Backups, original: &Service) {
-    let mut backoff = None;
-    loop {
-        tokio::time::sleep(POLL_INTERVAL).await;
-        match backups.services.reread(original) {
-            Ok(Some(service)) if service.wanted == DesiredState::On => {
-                poll_schedule(backups, &service, &mut backoff).await;
-            }
-            Ok(None) => return,
-            _ => {}
-        }
-    }
-}
+/// Makes a pass of the controller at each poll and after each job, until the service is deleted.
+async fn control(backups: &Arc<Backups>, original: &Service) {
+    let mut controller = Controller::default();
+    let finished = Arc::new(Notify::new());
+    let mut poll = tokio::time::interval(POLL_INTERVAL);
+    poll.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    poll.reset();
+    let mut is_poll = false;
 
-async fn keep_verified(backups: &Backups, original: &Service) {
-    let mut failure = None;
     loop {
+        let was_backing_up = controller.backup.is_running();
+        for text in controller.collect(Instant::now()) {
+            backups.events.note(Some(&original.id), "problem", &text);
+        }
+        if was_backing_up && !controller.backup.is_running() {
+            // Let the next poll fall at the end of the controller's pause, not shortly before it.
+            poll.reset();
+        }
+
         match backups.services.reread(original) {
             // Skip a service that is being deleted: its nodes are about to be removed, and its
             // backups are not pruned during the grace period.
             Ok(Some(service)) if service.wanted == DesiredState::Gone => {}
             Ok(Some(service)) => {
-                verify_and_prune(backups, &service, &mut failure).await;
-                prune_if_due(backups, &service.id).await;
+                let backups = backups.clone();
+                let host = Host { backups, service };
+                if let Err(error) = start_jobs(&mut controller, &host, is_poll, &finished) {
+                    tracing::warn!(service = original.id, %error, "cannot check the backups");
+                }
             }
-            Ok(None) => return,
+            Ok(None) => return controller.stop_writers().await,
             Err(_) => {}
         }
-        tokio::time::sleep(POLL_INTERVAL).await;
+
+        is_poll = tokio::select! {
+            _ = poll.tick() => true,
+            () = finished.notified() => false,
+        };
     }
 }
 
-/// Prunes if a backup has run out of space. Pruning normally follows a new full backup, but there
-/// may be no room for one until old backups are deleted.
-async fn prune_if_due(backups: &Backups, id: &str) {
-    let setting = format!("{PRUNE_DUE}/{id}");
-    if !matches!(backups.store.setting(&setting), Ok(Some(_))) {
-        return;
-    }
-
-    // Clear the request even if pruning fails. The next backup that runs out of space sets it
-    // again.
-    backups.store.forget_task(&setting);
-    if let Err(error) = backups.prune(id).await {
-        tracing::warn!(service = id, %error, "{}", events::PRUNE_FAILED);
-    }
-}
-
-/// Runs the backup job that is due, if any. `backoff` holds the last failure and the time of the
-/// next attempt.
-async fn poll_schedule(
-    backups: &Backups,
-    service: &Service,
-    backoff: &mut Option<(LastFailure, Instant)>,
-) {
+/// Starts the jobs that are due. A backup starts only at a poll.
+fn start_jobs(
+    controller: &mut Controller,
+    host: &Host,
+    is_poll: bool,
+    finished: &Arc<Notify>,
+) -> anyhow::Result<()> {
+    let Host { backups, service } = host;
     let has_primary = |overview: &Overview| overview.nodes.iter().any(|n| n.role == "primary");
-    let Some(overview) = backups
-        .services
-        .status_cache
-        .overview(&service.id)
-        .filter(has_primary)
-    else {
-        return;
+    let overview = backups.services.status_cache.overview(&service.id);
+    let overview = overview.filter(has_primary);
+    let spec = Spec {
+        hour: service.backup_hour,
+        archive_due: overview.as_ref().is_some_and(|o| o.archive_due),
+        segment_due: overview.as_ref().is_some_and(|o| o.segment_due),
+        may_back_up: is_poll && service.wanted == DesiredState::On && overview.is_some(),
+        may_verify: true,
+        may_prune: !backups.is_being_read(service),
+        ..Spec::default()
     };
 
-    let started = Instant::now();
-    let is_backing_off = backoff.as_ref().is_some_and(|(_, until)| started < *until);
-    let job = JobStart::now(backups, service);
-    match run_due_job(backups, service, &overview, is_backing_off).await {
-        Err(_) if job.was_interrupted() => *backoff = None,
-        // During a backoff, a job only archives the log, so its result does not show whether full
-        // backups work again.
-        _ if is_backing_off => {}
-        Ok(()) => *backoff = None,
-        // A restart or a change of plan may have removed the node that the backup was reading
-        // from. Retry without a backoff, and report a problem only if the retry fails too.
-        Err(Error::Conflict(_)) if backoff.is_none() => {
-            *backoff = Some((LastFailure::default(), started));
-        }
-        // The retry can lose its source node too, because a change of plan removes several nodes.
-        Err(Error::Conflict(_)) if has_lost_a_node(backups, &service.id, &overview).await => {}
-        Err(error) => {
-            let (last, until) = backoff.get_or_insert((LastFailure::default(), started));
-            if let Some(text) = last.record(format!("{}: {error}", events::BACKUP_FAILED)) {
-                backups.events.note(Some(&service.id), "problem", &text);
-            }
-
-            // Every attempt at a full backup loads the nodes and the store, so retries are delayed.
-            // If only the source node stopped, another one is tried at once.
-            if let Error::Failed(_) = error {
-                *until = Instant::now() + retry_delay(started.elapsed());
-            }
-        }
+    let record = backups.progress(&service.id)?;
+    for job in controller.due(&spec, &record, Instant::now(), now_ms().cast_unsigned()) {
+        let finished = finished.clone();
+        let work = run(host.clone(), job, record.last);
+        controller.start(job, work, move || finished.notify_one());
     }
+    Ok(())
 }
 
-/// Whether any node listed in `earlier` has since been removed from the service.
-async fn has_lost_a_node(backups: &Backups, id: &str, earlier: &Overview) -> bool {
-    /// How long to wait for the overview to show a removal, which happens only after the node has
-    /// stopped.
-    const OVERVIEW_TIMEOUT: Duration = Duration::from_secs(3);
-
-    let lacks_a_node = |now: Overview| {
-        let remains = |id| now.nodes.iter().any(|node| node.id == id);
-        !earlier.nodes.iter().all(|node| remains(node.id))
+/// Runs a job that was found to be due after the backups `last`.
+async fn run(host: Host, job: Job, last: Option<LastBackups>) -> Result<(), Failure> {
+    let Host { backups, service } = &host;
+    let start = JobStart::now(backups, service);
+    let result = match job {
+        Job::Backup(base) => back_up(backups, service, base, last).await,
+        Job::Verify => verify(&host).await,
+        Job::Prune => prune(&host).await,
     };
 
-    let mut changes = backups.services.changes.subscribe();
-    let removed = async {
-        while !backups
-            .services
-            .status_cache
-            .overview(id)
-            .is_some_and(lacks_a_node)
-        {
-            changes.changed().await.ok()?;
-        }
-        Some(())
-    };
-    tokio::time::timeout(OVERVIEW_TIMEOUT, removed).await == Ok(Some(()))
+    result.map_err(|error| match (job, error) {
+        _ if backups.services.is_gone(service) => Failure::Interrupted,
+        // Unlike the other jobs, a verification needs neither the nodes nor their directory.
+        (Job::Backup(_) | Job::Prune, _) if start.was_interrupted() => Failure::Interrupted,
+        // A restart or a change of plan may have removed the node that the backup was reading from.
+        (Job::Backup(_), Error::Conflict(text)) => Failure::Transient(text),
+        (_, error) => Failure::Lasting(error.to_string()),
+    })
 }
 
-/// A failed verification. The backup may still be intact: the store may have been unreachable, or
-/// the disk full.
-struct VerifyFailure {
-    /// The backup's timeline and number, as in the setting [`UNVERIFIED`].
-    base: String,
-    last: LastFailure,
-    /// When the verification is retried.
-    until: Instant,
-}
-
-impl VerifyFailure {
-    fn is_backing_off(&self, base: &str, now: Instant) -> bool {
-        self.base == base && now < self.until
-    }
-}
-
-/// The timeline and number of the full backup that awaits verification, if any.
-fn unverified_backup(backups: &Backups, id: &str) -> Option<String> {
-    let base = backups.store.setting(&format!("{UNVERIFIED}/{id}"));
-    base.ok().flatten()
-}
-
-/// If the newest full backup is still unverified, verifies it and then deletes expired backups.
-/// Only one service is verified at a time.
-async fn verify_and_prune(
+async fn back_up(
     backups: &Backups,
     service: &Service,
-    failure: &mut Option<VerifyFailure>,
-) {
-    static VERIFYING: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
-    let id = service.id.as_str();
-    let is_backing_off = |base: String| {
-        let failure = failure.as_ref();
-        failure.is_some_and(|f| f.is_backing_off(&base, Instant::now()))
-    };
-    if unverified_backup(backups, id).is_none_or(is_backing_off) {
-        return;
-    }
-
-    let guard = VERIFYING.lock().await;
-    // Read the setting again: a newer full backup may have been taken while waiting for the lock.
-    let Some(base) = unverified_backup(backups, id) else {
-        return;
-    };
-    let started = Instant::now();
-    let verified = backups.verify_newest_backup(id).await;
-    // Release the lock before pruning, which may have to wait for a restore and must not delay the
-    // verifications of other services.
-    drop(guard);
-
-    let is_verified = verified.is_ok();
-    let outcome = verified
-        .as_ref()
-        .map(|()| now_ms())
-        .map_err(Error::to_string);
-    // If another full backup was taken meanwhile, it is unknown which one was verified.
-    if unverified_backup(backups, id).as_ref() == Some(&base)
-        && let Err(error) = backups.record_verification(id, &base, outcome)
-    {
-        tracing::error!(service = id, %error, "cannot record a backup verification");
-    }
-
-    // Pruning is safe after a failure too, because it relies only on verified backups. It also
-    // reports the damage that the verification has found, and makes a new full backup due.
-    let job = JobStart::now(backups, service);
-    let pruned = backups.prune(id).await;
-
-    // A full backup that was taken meanwhile still needs its own verification.
-    if is_verified && unverified_backup(backups, id).as_ref() == Some(&base) {
-        backups.store.forget_task(&format!("{UNVERIFIED}/{id}"));
-    }
-
-    // If verification and pruning both failed, they have the same cause, so only the verification
-    // failure is reported.
-    let (context, result) = match verified {
-        // Unlike a verification, pruning needs the service's directory.
-        Ok(()) if job.was_interrupted() => return,
-        Ok(()) => (events::PRUNE_FAILED, pruned),
-        failed => (events::VERIFY_FAILED, failed),
-    };
-    let Err(error) = result else {
-        return;
-    };
-    if backups.services.is_gone(service) {
-        return;
-    }
-
-    // A failure is reported once for each full backup.
-    let previous = failure.take().filter(|previous| previous.base == base);
-    let mut last = previous.map(|previous| previous.last).unwrap_or_default();
-    if let Some(text) = last.record(format!("{context}: {error}")) {
-        backups.events.note(Some(id), "problem", &text);
-    }
-
-    let until = Instant::now() + verify_retry_delay(started.elapsed());
-    *failure = Some(VerifyFailure { base, last, until });
-}
-
-async fn run_due_job(
-    backups: &Backups,
-    service: &Service,
-    overview: &Overview,
-    is_backing_off: bool,
+    base: Base,
+    last: Option<LastBackups>,
 ) -> Result<(), Error> {
     let id = service.id.as_str();
-    // Decide under the lock, because a backup that is running may leave nothing due.
     let _guard = backups.locks.of(id).await;
-    let now = now_ms().cast_unsigned();
-    let situation = Situation {
-        now,
-        hour: service.backup_hour,
-        last: Some(LastBackups {
-            base_ms: backups.stored_time_ms("base", id)?,
-            archived_ms: backups.stored_time_ms("archived", id)?,
-        }),
-        archive_due: overview.archive_due,
-        segment_due: overview.segment_due,
-        are_bases_busy: backups.locks.bases.available_permits() == 0,
-        is_backing_off,
-        ..Situation::default()
-    };
-    let Some(base) = due_job(&situation) else {
+    // A requested backup that has held the lock may have left nothing due.
+    if backups.progress(id)?.last != last && !backups.is_base_due(service)? {
         return Ok(());
-    };
+    }
 
     backups.ensure_running(id)?;
+    let started_ms = now_ms().to_string();
     let added = backups.archive(id, base).await?;
     if added.iter().any(|file| file.kind == "base") {
-        backups.store.set(&format!("base/{id}"), &now.to_string())?;
+        backups.store.set(&format!("base/{id}"), &started_ms)?;
     }
     Ok(())
 }
@@ -424,10 +263,7 @@ async fn remove_expired_archives(backups: &Backups) -> Result<(), Error> {
 mod tests {
     use futures_util::FutureExt;
 
-    use pontoon_console_provisioning::service::unobserved;
-    use pontoon_console_service_state::status_cache::CachedStatus;
     use pontoon_console_service_state::webhooks::KINDS;
-    use pontoon_control::model::Node;
 
     use super::*;
     use crate::testing::backups_with_one;
@@ -443,20 +279,20 @@ mod tests {
         let mut changes = backups.services.changes.subscribe();
         // The verification fails: there is no archive, and the test binary has no such command.
         tokio::spawn(keep(backups.clone(), "s-1".into()));
-        let message = async {
+        let kind = async {
             loop {
                 let events = store.events("o-1", Some("s-1"), 9).unwrap();
-                if let Some(event) = events.into_iter().find(|e| e.kind == "problem") {
-                    return event.text;
+                let start = "cannot verify the newest full backup: ";
+                if let Some(event) = events.into_iter().find(|e| e.text.starts_with(start)) {
+                    return event.kind;
                 }
                 changes.changed().await.unwrap();
             }
         };
-        let message = tokio::time::timeout(Duration::from_secs(60), message).await;
-        let message = message.unwrap();
+        let kind = tokio::time::timeout(Duration::from_secs(60), kind).await;
 
-        assert!(message.starts_with("cannot verify the newest full backup: "));
-        let base = unverified_backup(&backups, "s-1");
+        assert_eq!(kind.unwrap(), "problem");
+        let base = backups.progress("s-1").unwrap().unverified;
         assert_eq!(base.as_deref(), Some("c-one 1"), "it is tried again");
         assert!(KINDS.contains(&"problem"));
     }
@@ -468,19 +304,15 @@ mod tests {
         let store = &backups.store;
         let added = store.begin_restore("s-1", "newest", 2, |_| Ok(Some(7101)));
         let shard = backups.services.service(&added.unwrap()[0]).unwrap();
-        let mut overview = unobserved(shard.clone());
-        overview.nodes.push(Node {
-            role: "primary".into(),
-            ..Node::default()
-        });
-        backups.services.status_cache.publish(CachedStatus {
-            overview,
-            is_restoring: false,
-        });
+        let last = backups.progress(&shard.id).unwrap().last;
+        let host = Host {
+            backups: backups.clone(),
+            service: shard,
+        };
 
         store.remove_shards("s-1", 1, 0).unwrap();
-        poll_schedule(&backups, &shard, &mut None).await;
-        assert_eq!(backups.events.counts_of("main").get("problem"), None);
+        let result = run(host, Job::Backup(Base::Due), last).await;
+        assert!(matches!(result, Err(Failure::Interrupted)), "{result:?}");
     }
 
     #[tokio::test(flavor = "multi_thread")]
@@ -488,21 +320,10 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let backups = backups_with_one(dir.path());
         let mut service = backups.services.service("s-1").unwrap();
-        assert!(keep_verified(&backups, &service).now_or_never().is_none());
+        assert!(control(&backups, &service).now_or_never().is_none());
 
         service.created_ms -= 1;
-        assert!(keep_verified(&backups, &service).now_or_never().is_some());
-    }
-
-    #[tokio::test(flavor = "multi_thread")]
-    async fn pruning_waits_for_a_restore() {
-        let dir = tempfile::tempdir().unwrap();
-        let backups = backups_with_one(dir.path());
-        let may_prune = || backups.lock_for_pruning("s-1").now_or_never().is_some();
-        backups.store.set_restore("s-1", "index=7").unwrap();
-        assert!(!may_prune());
-        backups.store.end_restore("s-1", "index=7").unwrap();
-        assert!(may_prune());
+        assert!(control(&backups, &service).now_or_never().is_some());
     }
 
     #[tokio::test(flavor = "multi_thread")]
@@ -521,18 +342,5 @@ mod tests {
         store.set_json("history-hold/s-1", &hold).unwrap();
         remove_expired_archives(&backups).await.unwrap();
         assert_eq!(store.graves(1).unwrap(), ["c-old"]);
-    }
-
-    #[test]
-    fn a_failed_verification_delays_only_that_of_the_same_backup() {
-        let now = Instant::now();
-        let failure = VerifyFailure {
-            base: "c-one 1".into(),
-            last: LastFailure::default(),
-            until: now + verify_retry_delay(Duration::ZERO),
-        };
-        assert!(failure.is_backing_off("c-one 1", now));
-        assert!(!failure.is_backing_off("c-one 1", now + verify_retry_delay(Duration::ZERO)));
-        assert!(!failure.is_backing_off("c-one 5", now));
     }
 }

@@ -61,11 +61,6 @@ pub const SAMPLES_MAX: usize = 360;
 /// Maximum number of archives whose manifests are cached, at up to a few MiB each. An evicted
 /// archive's manifests are read again when needed.
 pub const ARCHIVES_KNOWN_MAX: usize = 64;
-/// Maximum number of services whose log is archived at the same time. Others wait.
-pub const LOGS_ARCHIVED_MAX: usize = 4;
-/// Maximum number of concurrent full backups. Other services wait for their full backup, but their
-/// logs are still archived.
-pub const BASES_TAKEN_MAX: usize = 2;
 /// Maximum number of forks being created at the same time. Others wait.
 pub const FORKS_MADE_MAX: usize = 4;
 /// Maximum number of concurrent queries that console users send to services. Each can hold a reply

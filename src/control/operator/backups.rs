@@ -1,16 +1,15 @@
-//! The backups of a cache: takes them on schedule and on request, verifies them, deletes them after
-//! the retention period, and finds the one that a restore needs.
+//! Hosts the controller of scheduled backups ([`pontoon_reconciler::backups`]) for a cache, and
+//! finds the backup that a restore needs.
 //!
-//! The modules `record`, `backoff`, `choose` and `report` hold the logic and do no I/O. `job`,
-//! `verify`, `prune`, `rules`, `restore` and `collect` do the I/O. `ledger` stores the backup
-//! record (the list of a cache's archives and their state) in a Secret.
+//! The modules `record`, `choose` and `report` hold the logic and do no I/O. `job`, `platform`,
+//! `verify`, `rules`, `restore` and `collect` do the I/O. `ledger` stores the backup record (the
+//! list of a cache's archives and their state) in a Secret.
 //!
 //! Invariants: a reconcile pass only starts background tasks and collects their results. Only one
 //! task at a time changes a cache's archive. All state outside the backup record can be lost
 //! without harm, as it is when the operator restarts.
 
 mod access;
-mod backoff;
 mod choose;
 mod collect;
 mod error;
@@ -18,13 +17,12 @@ mod forks;
 mod job;
 mod key_copy;
 mod ledger;
-mod prune;
+mod platform;
 mod record;
 mod report;
 mod restore;
 mod rules;
 mod shard_key;
-mod slot;
 mod task;
 #[cfg(test)]
 mod tests;
@@ -32,21 +30,19 @@ mod verify;
 pub(crate) mod volumes;
 
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::Instant;
 
 use kube::ResourceExt;
 use tokio::task::JoinSet;
 
 use pontoon_admin_client::topology::statuses;
-use pontoon_backup::schedule::{
-    Base, LastBackups, PAUSE_MS, Situation, due_job, retry_delay, verify_retry_delay,
-};
-use pontoon_backup::{events, now_ms};
+use pontoon_backup::now_ms;
 use pontoon_kube::Cache;
 use pontoon_kube::launch::Restore;
 use pontoon_kube::names::reason;
 use pontoon_kube::spec::Point;
 use pontoon_kube::status::BackupReport;
+use pontoon_reconciler::backups::{self as controller, Activity, Controller, Spec};
 
 pub(crate) use collect::collect;
 pub(crate) use error::RestoreError;
@@ -58,13 +54,11 @@ pub(crate) use shard_key::key_for_shard;
 use crate::context::Context;
 use crate::observe::Cluster;
 use crate::state::State;
-use backoff::Backoff;
 use error::Error;
 use job::{Job, Requests};
 use ledger::{Stored, destination};
 use record::Record;
 use rules::RulesCopy;
-use slot::Slot;
 use task::{Shared, TaskContext};
 use verify::Unverified;
 
@@ -82,56 +76,16 @@ pub(crate) struct Backups {
     upkeep: Activity,
     /// The task that copies a generated master key.
     key_copy: Activity,
-    backup: Activity,
-    /// Whether the last backup job was allowed or required to take a full backup.
-    last_job: Option<Base>,
-    /// When the last backup job finished.
-    finished_ms: u64,
+    /// The task that deletes a verification pod which is no longer needed.
+    sweep: Activity,
+    controller: Controller,
     /// Whether the removal of a node is waiting for the log to be archived.
     pub(crate) is_removal_waiting: bool,
     /// Whether a copy from another region is waiting for the log to be archived before it replaces
     /// the data.
     pub(crate) is_copy_waiting: bool,
-    prune: Activity,
-    verify: Activity,
-    /// The start time of the full backup whose verification was last attempted.
-    verifying_ms: u64,
     /// The task that archives the volumes which a restore is replacing.
     pub(crate) last_writes: JoinSet<anyhow::Result<()>>,
-}
-
-/// One kind of background task: the running instance, if any, and the backoff after failures.
-#[derive(Default)]
-struct Activity {
-    slot: Slot,
-    backoff: Backoff,
-}
-
-impl Activity {
-    fn is_ready(&self, now: u64) -> bool {
-        self.slot.is_free() && !self.backoff.is_backing_off(now)
-    }
-
-    /// Collects the result of a finished task, and reports a failure unless it repeats the last
-    /// one. Returns whether the task succeeded, or `None` if no task has finished.
-    async fn finish(
-        &mut self,
-        task: &TaskContext,
-        context: &str,
-        delay: fn(Duration) -> Duration,
-    ) -> Option<bool> {
-        let (result, took) = self.slot.collect()?;
-        let Err(error) = result else {
-            return Some(true);
-        };
-
-        let text = format!("{context}: {error}");
-        let is_transient = error.is_transient();
-        if let Some(message) = self.backoff.fail(text, is_transient, delay(took), now_ms()) {
-            task.warn(reason::BACKUP_FAILED, message).await;
-        }
-        Some(false)
-    }
 }
 
 impl Backups {
@@ -154,8 +108,7 @@ impl Backups {
             self.cluster_id.clone_from(&cluster.id);
         }
         if is_stopped || is_replaced || cache.spec.backup.is_none() {
-            self.backup.slot.stop().await;
-            self.prune.slot.stop().await;
+            self.controller.stop_writers().await;
         }
 
         self.collect_results(&task).await;
@@ -165,22 +118,23 @@ impl Backups {
         };
 
         let now = now_ms();
+        let instant = Instant::now();
         let empty = Record::default();
         let record = stored.as_ref().map_or(&empty, |stored| &stored.record);
         self.running_since_ms = cluster.map(|_| self.running_since_ms.unwrap_or(now));
 
-        if (stored.is_some() || cache.spec.backup.is_some()) && self.upkeep.is_ready(now) {
+        if (stored.is_some() || cache.spec.backup.is_some()) && self.upkeep.is_ready(instant) {
             let upkeep = upkeep(task.clone(), cluster.cloned());
-            self.upkeep.slot.start(upkeep, || ());
+            self.upkeep.start(upkeep, || ());
         }
         if let Some(copy) = stored.as_deref().and_then(key_copy::of)
             && copy.metadata.name != *self.shared.key_copy.lock()
-            && self.key_copy.is_ready(now)
+            && self.key_copy.is_ready(instant)
         {
             let saving = key_copy::save(task.clone(), copy);
-            self.key_copy.slot.start(saving, || ());
+            self.key_copy.start(saving, || ());
         }
-        self.start_verification(&task, record, cluster.is_some(), now);
+        self.start_sweep(&task, record, instant);
 
         let cluster_id = cluster.map_or(&record.cluster, |cluster| &cluster.id);
         let Some(destination) = destination(cache, cluster_id) else {
@@ -189,8 +143,8 @@ impl Backups {
         };
         let destination = record.branched(destination);
         let timeline = record.current(&destination);
-        if let Some(cluster) = cluster.filter(|cluster| cluster.topology.primary.is_some()) {
-            self.start_job(&task, cluster, record, timeline, now);
+        if let Some(cluster) = cluster {
+            self.start_jobs(&task, cluster, record, timeline, now);
         }
 
         let archiving = if cache.spec.stopped == Some(true) {
@@ -226,7 +180,7 @@ impl Backups {
             return Ok(());
         };
 
-        self.backup.slot.stop().await;
+        self.controller.stop_writers().await;
         task.update(|stored| stored.adopt(&earlier, now_ms()))
             .await?;
 
@@ -300,9 +254,8 @@ impl Backups {
     }
 
     async fn stop_writers(&mut self) {
-        for activity in [&mut self.upkeep, &mut self.backup, &mut self.prune] {
-            activity.slot.stop().await;
-        }
+        self.upkeep.stop().await;
+        self.controller.stop_writers().await;
     }
 
     fn stored(&self, ctx: &Context, cache: &Cache) -> Option<Arc<Stored>> {
@@ -324,9 +277,7 @@ impl Backups {
         if self.generation != cache.metadata.generation {
             // Retry at once, because the new spec may fix the failure.
             self.generation = cache.metadata.generation;
-            for activity in [&mut self.backup, &mut self.prune, &mut self.verify] {
-                activity.backoff.retry_now();
-            }
+            self.controller.retry_now();
         }
 
         TaskContext {
@@ -337,47 +288,37 @@ impl Backups {
     }
 
     async fn collect_results(&mut self, task: &TaskContext) {
-        let backup = self
-            .backup
-            .finish(task, events::BACKUP_FAILED, retry_delay)
-            .await;
-        if backup.is_some() {
-            self.finished_ms = now_ms();
-        }
-        // Keep the backoff after a log-only job: its success does not show that full backups work.
-        if backup == Some(true) && self.last_job != Some(Base::Never) {
-            self.backup.backoff = Backoff::default();
-        }
+        let now = Instant::now();
+        let mut failures = self.controller.collect(now);
 
-        let pause: fn(Duration) -> Duration = |_| Duration::from_millis(PAUSE_MS);
         let copying = "cannot save the users and settings, so a restore could undo changes";
         let keeping = "cannot copy the master key, which would be lost with this namespace";
-        for (activity, context, delay) in [
-            (&mut self.upkeep, copying, pause),
-            (&mut self.key_copy, keeping, pause),
-            (&mut self.verify, events::VERIFY_FAILED, verify_retry_delay),
-            (&mut self.prune, events::PRUNE_FAILED, verify_retry_delay),
-        ] {
-            if activity.finish(task, context, delay).await == Some(true) {
-                activity.backoff = Backoff::default();
-            }
+        failures.extend(self.upkeep.collect(copying, now));
+        failures.extend(self.key_copy.collect(keeping, now));
+        failures.extend(
+            self.sweep
+                .collect("cannot clean up after a verification", now),
+        );
+
+        for text in failures {
+            task.warn(reason::BACKUP_FAILED, text).await;
         }
     }
 
     /// Returns the reason and message for the Archiving condition if taking backups, verifying
     /// them, or saving the users and settings is currently failing.
-    fn failure(&self) -> Option<(&'static str, &String)> {
+    fn failure(&self) -> Option<(&'static str, &str)> {
         let activities = [
-            ("BackupFailed", &self.backup),
-            ("VerificationFailed", &self.verify),
+            ("BackupFailed", &self.controller.backup),
+            ("VerificationFailed", &self.controller.verification),
             ("RulesNotSaved", &self.upkeep),
             ("KeyNotCopied", &self.key_copy),
         ];
         let mut activities = activities.into_iter();
-        activities.find_map(|(reason, a)| Some((reason, a.backoff.reported.0.as_ref()?)))
+        activities.find_map(|(reason, a)| Some((reason, a.failure()?)))
     }
 
-    fn start_job(
+    fn start_jobs(
         &mut self,
         task: &TaskContext,
         cluster: &Cluster,
@@ -386,83 +327,61 @@ impl Backups {
         now: u64,
     ) {
         let cache = &task.cache;
-        let is_awaited =
-            forks::keep_waiting(cache, now) || self.is_removal_waiting || self.is_copy_waiting;
-        if !self.backup.slot.is_free() || !self.prune.slot.is_free() {
-            return;
-        }
-
+        let has_primary = cluster.topology.primary.is_some();
+        let has_waiting_forks = has_primary && forks::keep_waiting(cache, now);
+        let is_awaited = has_waiting_forks || self.is_removal_waiting || self.is_copy_waiting;
         let requests = Requests::pending(cache, record);
         let mut statuses = statuses(&cluster.topology);
-        let situation = Situation {
-            now,
+        let spec = Spec {
             hour: cache.spec.backup.as_ref().and_then(|backup| backup.hour),
-            last: timeline
-                .filter(|t| t.coverage.is_some())
-                .map(|t| LastBackups {
-                    base_ms: t.base_ms,
-                    archived_ms: t.archived_ms,
-                }),
             is_backup_requested: requests.backup.is_some(),
             is_log_requested: requests.archive.is_some() || is_awaited,
             archive_due: statuses.clone().any(|status| status.archive_due),
             segment_due: statuses.any(|status| status.segment_due),
-            are_bases_busy: job::are_bases_busy(),
-            finished_ms: self.finished_ms,
-            is_backing_off: self.backup.backoff.is_backing_off(now),
+            may_back_up: has_primary,
+            may_verify: self.last_writes.is_empty(),
+            may_prune: has_primary
+                && timeline.is_some()
+                && record.is_prune_due
+                && !task.is_fork_reading(),
         };
 
-        if let Some(base) = due_job(&situation) {
-            self.last_job = Some(base);
-            let job = Job {
-                task: task.clone(),
-                cluster: cluster.clone(),
-                base,
-                requests,
-            };
-            self.backup.slot.start(job.run(), task.waker());
-        } else if record.is_prune_due
-            && timeline.is_some()
-            && self.prune.is_ready(now)
-            && !forks::are_reading(&task.ctx, cache.namespace().as_deref(), &record.cache, now)
-            && let Ok(permit) = prune::PERMITS.try_acquire()
-        {
-            let prune = prune::prune(task.clone(), permit);
-            self.prune.slot.start(prune, task.waker());
+        let progress = record.progress(timeline);
+        for job in self.controller.due(&spec, &progress, Instant::now(), now) {
+            let waker = task.waker();
+            let task = task.clone();
+            match job {
+                controller::Job::Backup(base) => {
+                    let backup = Job {
+                        task,
+                        cluster: cluster.clone(),
+                        base,
+                        requests: requests.clone(),
+                    };
+                    self.controller.start(job, backup.run(), waker);
+                }
+                controller::Job::Verify => {
+                    let verify = async move { controller::verify(&task).await };
+                    self.controller.start(job, verify, waker);
+                }
+                controller::Job::Prune => self.controller.start(job, platform::prune(task), waker),
+            }
         }
     }
 
-    fn start_verification(
-        &mut self,
-        task: &TaskContext,
-        record: &Record,
-        may_start: bool,
-        now: u64,
-    ) {
-        // Wait while volumes are being archived, because their pods would be mistaken for leftover
-        // verification pods and deleted.
-        if !self.verify.slot.is_free() || !self.last_writes.is_empty() {
+    fn start_sweep(&mut self, task: &TaskContext, record: &Record, now: Instant) {
+        // The pods that archive volumes would be mistaken for leftover verification pods.
+        let is_pod_in_use =
+            self.controller.verification.is_running() || !self.last_writes.is_empty();
+        if is_pod_in_use || !self.sweep.is_ready(now) {
             return;
         }
 
         let wanted = Unverified::of(record).filter(|_| task.cache.spec.backup.is_some());
-        if let Some(backup) = &wanted
-            && backup.started_ms != self.verifying_ms
-        {
-            self.verifying_ms = backup.started_ms;
-            self.verify.backoff.retry_now();
-        }
-        if self.verify.backoff.is_backing_off(now) {
-            return;
-        }
-
-        let task = task.clone();
-        if let Some(pod) = verify::leftover(&task, wanted.as_ref()) {
+        if let Some(pod) = verify::leftover(task, wanted.as_ref()) {
+            let task = task.clone();
             let delete = async move { verify::delete_pod(&task, &pod.name_any()).await };
-            self.verify.slot.start(delete, || ());
-        } else if let Some(backup) = wanted.filter(|_| may_start) {
-            let waker = task.waker();
-            self.verify.slot.start(verify::verify(task, backup), waker);
+            self.sweep.start(delete, || ());
         }
     }
 }

@@ -13,6 +13,7 @@
 #![allow(async_fn_in_trait)]
 
 mod advice;
+pub mod backups;
 pub mod deletion;
 pub mod pair;
 pub mod repair;

@@ -5,6 +5,7 @@
 //! could have crashed. After the chosen crash, a few more follow at random. A crash drops the job's
 //! future and the controller's memory, so only the fake's records remain.
 
+mod backups;
 mod deletion;
 mod pair;
 mod repair;

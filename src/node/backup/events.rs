@@ -57,7 +57,7 @@ pub fn fell_behind(reason: &str) -> String {
 
 /// The last failure of a task, kept so that a recurring failure is reported only once.
 #[derive(Default)]
-pub struct LastFailure(pub Option<String>);
+pub struct LastFailure(Option<String>);
 
 impl LastFailure {
     /// Records a failure, and returns it unless it repeats the previous one.

@@ -16,6 +16,16 @@ use crate::manifest::Manifest;
 use crate::schedule::Base;
 use crate::{Client, Error, Repository, events, now_ms, repair};
 
+/// Limits the number of clusters that archive their log concurrently. Each buffers up to 16 MiB.
+pub static LOGS: Semaphore = Semaphore::const_new(4);
+/// Limits the number of concurrent full backups.
+static BASES: Semaphore = Semaphore::const_new(2);
+
+/// Whether a further full backup would have to wait for others.
+pub fn are_bases_busy() -> bool {
+    BASES.available_permits() == 0
+}
+
 /// The interface to the console or operator that runs a [`Job`]. It connects to the nodes and
 /// records the completed backups.
 #[async_trait]
@@ -49,11 +59,6 @@ pub struct Job<'a> {
     /// The number of the newest manifest known to have been written, used to detect a rollback.
     pub seen: u64,
     pub base: Base,
-    /// Limits the number of concurrent full backups.
-    pub bases: &'a Semaphore,
-    /// Whether to archive the log again after a full backup that starts or resumes the archive. The
-    /// backup may have come from a lagging standby, and so lack the latest writes.
-    pub catch_up: bool,
 }
 
 impl Job<'_> {
@@ -81,7 +86,7 @@ impl Job<'_> {
             (Base::Due, false) => Base::No,
             (base, _) => base,
         };
-        let permit = base_permit(self.bases, base).await;
+        let permit = base_permit(&BASES, base).await;
         let takes_base = permit.is_some();
         if let Some(_permit) = permit {
             let started_ms = now_ms();
@@ -97,11 +102,11 @@ impl Job<'_> {
                 owner.warn(events::replaced_damaged(&damage)).await;
             }
 
-            if !needs_base {
-                // The full backup has succeeded, and the next job reports a lasting failure.
-                let _ = self.archive_log(owner, false).await;
-            } else if self.catch_up {
-                self.archive_log(owner, false).await?;
+            // The backup may have come from a lagging standby, and so lack the latest writes. If
+            // they were archived before it, the next job reports a lasting failure.
+            let archived = self.archive_log(owner, false).await;
+            if needs_base {
+                archived?;
             }
         }
 
@@ -148,7 +153,7 @@ impl Job<'_> {
 
 /// Acquires a permit from `bases`, which limits concurrent full backups. Returns `None` if `base`
 /// requests no full backup, or if it is [`Base::Due`] and no permit is free.
-pub async fn base_permit(bases: &Semaphore, base: Base) -> Option<SemaphorePermit<'_>> {
+async fn base_permit(bases: &Semaphore, base: Base) -> Option<SemaphorePermit<'_>> {
     match base {
         Base::Never | Base::No => None,
         Base::Due => bases.try_acquire().ok(),
@@ -174,4 +179,29 @@ pub async fn connect_sources<E: Display>(
         return Err(failure);
     }
     Ok(clients)
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_util::FutureExt;
+
+    use super::*;
+
+    #[test]
+    fn only_a_requested_full_backup_waits_for_others() {
+        let bases = Semaphore::new(1);
+        let is_granted = |base| {
+            base_permit(&bases, base)
+                .now_or_never()
+                .map(|p| p.is_some())
+        };
+        assert_eq!(is_granted(Base::No), Some(false));
+        assert_eq!(is_granted(Base::Due), Some(true));
+
+        let running = bases.try_acquire().unwrap();
+        assert_eq!(is_granted(Base::Due), Some(false));
+        assert_eq!(is_granted(Base::Now), None);
+        drop(running);
+        assert_eq!(is_granted(Base::Now), Some(true));
+    }
 }

@@ -13,8 +13,8 @@
 //! - `settings` keeps the configuration keys that a fork inherits.
 //! - `repair` keeps two intact copies of each file.
 //! - `history` chooses the timeline of a restore, `chain` its files, and `restore` reads them.
-//! - `schedule`, `job`, `retention` and `events` are the backup management that the console and the
-//!   operator share.
+//! - `schedule`, `job`, `retention` and `events` serve the controller of scheduled backups, which
+//!   is in the crate `pontoon-reconciler`.
 //!
 //! In names, a *part* is a backup file, a *base* is a full backup, and to *seal* is to compress and
 //! encrypt.

@@ -1,5 +1,5 @@
-//! The backup policy that the console and the operator share: when a backup is due, which node it
-//! is taken from, and how long a failure delays the next attempt.
+//! The policy of scheduled backups: when a full backup is due, which node it is taken from, and how
+//! long a failure delays the next attempt.
 //!
 //! This module uses no clock and no network. Times are Unix milliseconds.
 
@@ -21,9 +21,6 @@ pub const VERIFY_TIMEOUT: Duration = Duration::from_secs(6 * 3600);
 pub const SOURCE_LAG_MAX: u64 = 10_000;
 /// The delay before a retry, as a multiple of the time that the failed attempt took.
 const RETRY_DELAY_FACTOR: u32 = 10;
-/// The minimum time between two backup jobs. It applies after a failed job, and before a job that a
-/// node requests.
-pub const PAUSE_MS: u64 = 10_000;
 
 /// Whether a job takes a full backup in addition to archiving the log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -37,65 +34,6 @@ pub enum Base {
     Due,
     /// Take a full backup, waiting for other full backups to finish if necessary.
     Now,
-}
-
-/// When the last full backup started, and when the log was last archived.
-#[derive(Clone, Copy)]
-pub struct LastBackups {
-    pub base_ms: u64,
-    pub archived_ms: u64,
-}
-
-/// The facts about one cluster from which [`due_job`] decides.
-#[derive(Default)]
-pub struct Situation {
-    pub now: u64,
-    /// The hour of the daily full backup, in UTC.
-    pub hour: Option<u8>,
-    /// `None` if the archive is known to have no full backup.
-    pub last: Option<LastBackups>,
-    pub is_backup_requested: bool,
-    pub is_log_requested: bool,
-    /// A node is about to purge entries that are not archived.
-    pub archive_due: bool,
-    /// A node has a complete log segment that is not archived yet.
-    pub segment_due: bool,
-    /// The limit of concurrent full backups has been reached.
-    pub are_bases_busy: bool,
-    /// When the previous job finished; 0 if the caller itself pauses between jobs.
-    pub finished_ms: u64,
-    /// The previous job failed recently.
-    pub is_backing_off: bool,
-}
-
-/// Returns `None` if no backup job is due now, and otherwise whether the job takes a full backup.
-pub fn due_job(s: &Situation) -> Option<Base> {
-    let has_paused = s.now >= s.finished_ms + PAUSE_MS;
-    if has_paused || !s.is_backing_off {
-        if s.is_backup_requested {
-            return Some(Base::Now);
-        }
-        if s.is_log_requested {
-            return Some(Base::No);
-        }
-    }
-
-    if s.is_backing_off {
-        // Entries that are about to be purged are archived even while full backups fail.
-        return (s.last.is_some() && s.archive_due && has_paused).then_some(Base::Never);
-    }
-
-    let Some(last) = s.last else {
-        return Some(Base::No);
-    };
-    if !s.are_bases_busy && is_base_due(s.hour, last.base_ms, s.now) {
-        return Some(Base::Due);
-    }
-
-    let is_asked = (s.archive_due || s.segment_due) && has_paused;
-    // The difference is absolute, so that a clock that was set back does not suspend archiving.
-    let is_time = s.now.abs_diff(last.archived_ms) >= LOG_INTERVAL_MS;
-    (is_asked || is_time).then_some(Base::No)
 }
 
 /// Whether a full backup is due. `last` is when the previous one started, or 0 if there is none.
@@ -198,46 +136,6 @@ mod tests {
         assert!(!must_stay(&[joined[0], joined[1], ("standby", 20)], 20));
         assert!(!must_stay(&[("standby", 50), ("primary", 50)], 20));
         assert!(!must_stay(&[("witness", 10), ("primary", 50)], 20));
-    }
-
-    #[test]
-    fn the_schedule_takes_a_full_backup_at_once_then_the_log_then_one_daily() {
-        const START: u64 = 20_000 * DAY_MS;
-        let due = |last, after, change: fn(&mut Situation)| {
-            let mut situation = Situation {
-                now: START + after,
-                last,
-                finished_ms: START,
-                ..Situation::default()
-            };
-            change(&mut situation);
-            due_job(&situation)
-        };
-        let started = Some(LastBackups {
-            base_ms: START,
-            archived_ms: START,
-        });
-        let log = Some(Base::No);
-
-        assert_eq!(due(None, 0, |_| ()), log);
-        assert_eq!(due(started, LOG_INTERVAL_MS - 1, |_| ()), None);
-        assert_eq!(due(started, LOG_INTERVAL_MS, |_| ()), log);
-        assert_eq!(due(started, DAY_MS, |_| ()), Some(Base::Due));
-        assert_eq!(due(started, DAY_MS, |s| s.are_bases_busy = true), log);
-        assert_eq!(due(started, PAUSE_MS, |s| s.segment_due = true), log);
-        assert_eq!(due(started, PAUSE_MS - 1, |s| s.archive_due = true), None);
-        assert_eq!(due(started, 0, |s| s.is_log_requested = true), log);
-        assert_eq!(due(started, DAY_MS, |s| s.is_backing_off = true), None);
-
-        let clock_set_back = |s: &mut Situation| s.now -= HOUR_MS;
-        assert_eq!(due(started, 0, clock_set_back), log);
-
-        let urgent = |s: &mut Situation| (s.is_backing_off, s.archive_due) = (true, true);
-        assert_eq!(due(started, DAY_MS, urgent), Some(Base::Never));
-
-        let asked = |s: &mut Situation| (s.is_backing_off, s.is_backup_requested) = (true, true);
-        assert_eq!(due(started, 0, asked), None);
-        assert_eq!(due(started, PAUSE_MS, asked), Some(Base::Now));
     }
 
     #[test]

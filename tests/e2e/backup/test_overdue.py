@@ -43,8 +43,8 @@ def test_an_overdue_full_backup_raises_an_alert(new_console):
         return backups and backups[-1]["verification"] == "verified"
 
     wait_for("the first verification", is_verified, 120)
-    # A console that is stopped before it has pruned verifies the backup again.
-    wait_for("the pruning", lambda: not is_verification_pending(console, service_id))
+    # A console that is stopped before it has made pruning due verifies the backup again.
+    wait_for("its record", lambda: not is_verification_pending(console, service_id))
     console.process.terminate()
     console.process.wait()
     backdate_verifications(console, service_id, 31)

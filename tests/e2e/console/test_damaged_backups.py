@@ -11,6 +11,7 @@ from pathlib import Path
 
 import pytest
 from test_restore_choices import Managed
+from test_stored_secrets import query
 
 from damage import both_copies
 from harness import pontoon, stop_process, wait_for
@@ -116,8 +117,10 @@ def test_retention_keeps_the_only_good_backup(new_console, monkeypatch, tmp_path
         patch.setenv("FAKETIME_DONT_FAKE_MONOTONIC", "1")
         console.start()
 
-    # The failure is reported after the pruning that follows the verification.
     wait_for("the verification to fail", lambda: shop.problems("cannot verify", restarted_ms))
+    # Pruning has become due before that failure is reported.
+    request = ("SELECT 1 FROM settings WHERE name = ?", f"prune-due/{shop.id}")
+    wait_for("the pruning", lambda: not query(console.dir, *request))
     assert good_file.exists()
     target = ["--to", tmp_path / "restored", "--port", free_port()]
     restored = json.loads(pontoon("backup", "restore", *shop.flags, *target).stdout)

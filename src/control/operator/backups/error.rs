@@ -3,6 +3,7 @@
 //! Invariant: a message contains no value from a Secret and no response body from a store.
 
 use pontoon_backup as backup;
+use pontoon_reconciler::backups::Failure;
 
 /// Why a backup, a verification or a deletion failed.
 #[derive(Debug, thiserror::Error)]
@@ -22,11 +23,14 @@ impl Error {
             error => format!("cannot {action}: {error}"),
         })
     }
+}
 
-    /// Whether a quick retry may succeed. This is true if a request to a node failed, because the
-    /// retry can use another node.
-    pub(crate) fn is_transient(&self) -> bool {
-        matches!(self, Error::Archive(backup::Error::Node(_)))
+impl From<Error> for Failure {
+    fn from(error: Error) -> Failure {
+        match error {
+            Error::Archive(backup::Error::Node(_)) => Failure::Transient(error.to_string()),
+            _ => Failure::Lasting(error.to_string()),
+        }
     }
 }
 

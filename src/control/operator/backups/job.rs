@@ -10,11 +10,10 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use kube::ResourceExt;
-use tokio::sync::Semaphore;
 
 use pontoon_admin_client::grpc;
 use pontoon_backup::inventory::Inventory;
-use pontoon_backup::job::{Owner, connect_sources};
+use pontoon_backup::job::{LOGS, Owner, connect_sources};
 use pontoon_backup::manifest::Manifest;
 use pontoon_backup::schedule::{Base, ranked_sources};
 use pontoon_backup::{self as backup, Repository, events, now_ms};
@@ -35,20 +34,12 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// The value of a backup or archive request annotation is truncated to this many characters.
 const REQUEST_LEN_MAX: usize = 256;
 
-/// Limits the number of caches that archive their log concurrently. Each buffers up to 16 MiB.
-static LOGS: Semaphore = Semaphore::const_new(4);
-/// Limits the number of concurrent full backups.
-static BASES: Semaphore = Semaphore::const_new(2);
 /// Distinguishes the files that this process writes from those of earlier operator processes.
 static RUN: LazyLock<u32> = LazyLock::new(rand::random);
 
-pub(super) fn are_bases_busy() -> bool {
-    BASES.available_permits() == 0
-}
-
 /// A user's pending requests for a full backup and for archiving the log. Each holds the value of
 /// the annotation that made the request.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub(super) struct Requests {
     pub backup: Option<String>,
     pub archive: Option<String>,
@@ -100,6 +91,7 @@ pub(super) struct OpenArchive {
 
 impl Job {
     pub(super) async fn run(self) -> Result<(), Error> {
+        let _writing = self.task.shared.writing.lock().await;
         let started = now_ms();
         let result = self.back_up().await;
         if let Err(error) = &result {
@@ -125,8 +117,6 @@ impl Job {
             repository: &archive.repository,
             seen: archive.source.seen,
             base: self.base,
-            bases: &BASES,
-            catch_up: true,
         };
         let mut recorder = Recorder {
             job: self,

@@ -16,6 +16,7 @@ pub(crate) use pontoon_control::deletion::GRACE_MS;
 use pontoon_kube::CacheSpec;
 use pontoon_kube::launch::{ArchiveSource, Target};
 use pontoon_kube::status::{BackupFile, RequestReport};
+use pontoon_reconciler::backups::{self as controller, LastBackups};
 
 /// The version of the record's format. Fields can be added within a version.
 pub(super) const VERSION: u32 = 1;
@@ -273,6 +274,33 @@ impl Record {
 
     pub(super) fn forget(&mut self, source: &ArchiveSource) {
         self.timelines.retain(|t| !t.is(source));
+    }
+
+    /// The part of the record that the controller reads. `current` is the timeline that the spec
+    /// names, if it has begun. A full backup is named after its start time.
+    pub(super) fn progress(&self, current: Option<&Timeline>) -> controller::Record {
+        let last = |timeline: &Timeline| LastBackups {
+            base_ms: timeline.base_ms,
+            archived_ms: timeline.archived_ms,
+        };
+        let unverified = self.timelines.last().and_then(|t| t.unverified);
+        controller::Record {
+            last: current.filter(|t| t.coverage.is_some()).map(last),
+            unverified: unverified.map(|ms| ms.to_string()),
+            verified_ms: self.verified_ms,
+            is_prune_due: self.is_prune_due,
+        }
+    }
+
+    /// Takes over the controller's changes to [`Record::progress`].
+    pub(super) fn set_progress(&mut self, progress: &controller::Record) {
+        self.verified_ms = progress.verified_ms;
+        self.is_prune_due = progress.is_prune_due;
+        if let Some(timeline) = self.timelines.last_mut() {
+            timeline
+                .unverified
+                .take_if(|_| progress.unverified.is_none());
+        }
     }
 
     pub(super) fn has_backups(&self) -> bool {

@@ -3,14 +3,16 @@
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
+use kube::ResourceExt;
 use parking_lot::Mutex;
 
-use pontoon_backup::ManifestCache;
+use pontoon_backup::{ManifestCache, now_ms};
 use pontoon_kube::Cache;
 use pontoon_kube::launch::ArchiveSource;
 
 use super::access::Access;
 use super::error::Error;
+use super::forks;
 use super::ledger::{Ledger, Stored};
 use crate::context::Context;
 
@@ -18,6 +20,8 @@ use crate::context::Context;
 #[derive(Default)]
 pub(super) struct Shared {
     pub ledger: Ledger,
+    /// Held by the job that may change the cache's archives.
+    pub writing: tokio::sync::Mutex<()>,
     /// Whether this process has already tried to remove the unfinished backup files that earlier
     /// operator processes left.
     pub is_swept: AtomicBool,
@@ -55,6 +59,22 @@ impl TaskContext {
     pub(super) async fn update(&self, change: impl Fn(&mut Stored)) -> Result<Arc<Stored>, Error> {
         let ledger = &self.shared.ledger;
         ledger.update(&self.ctx, &self.cache, change).await
+    }
+
+    /// The backup Secret as this process last saw it. Sends no API request.
+    pub(super) fn stored(&self) -> Result<Arc<Stored>, Error> {
+        let stored = self.shared.ledger.get(&self.ctx, &self.cache)?;
+        stored.ok_or_else(|| Error::Other("the cache has no backup record".into()))
+    }
+
+    pub(super) fn is_fork_reading(&self) -> bool {
+        let namespace = self.cache.namespace();
+        forks::are_reading(
+            &self.ctx,
+            namespace.as_deref(),
+            &self.cache.name_any(),
+            now_ms(),
+        )
     }
 
     pub(super) fn access<'a>(&self, stored: &'a Stored) -> Access<'a> {

@@ -106,18 +106,23 @@ fn prepare(record: &mut Record, target: Target) {
 }
 
 #[test]
-fn a_failure_is_reported_once_and_a_transient_one_only_if_it_lasts() {
-    let mut backoff = Backoff::default();
-    let mut fail = |text: &str, is_transient| {
-        let news = backoff.fail(text.into(), is_transient, Duration::from_secs(60), 0);
-        (news.is_some(), backoff.is_backing_off(PAUSE_MS))
-    };
+fn the_progress_of_the_controller_is_kept_in_the_record() {
+    let mut record = record();
+    record.timelines[0].unverified = Some(7);
+    let mut progress = record.progress(record.timelines.last());
+    assert_eq!(progress.last.map(|last| last.base_ms), Some(START));
+    assert_eq!(progress.unverified.as_deref(), Some("7"));
 
-    assert_eq!(fail("node 1 stopped", true), (false, false));
-    assert_eq!(fail("node 2 stopped", true), (false, false));
-    assert_eq!(fail("node 3 stopped", true), (true, true));
-    assert_eq!(fail("node 4 stopped", true), (false, true));
-    assert_eq!(fail("access denied", false), (true, true));
+    progress.is_prune_due = true;
+    record.set_progress(&progress);
+    assert!(record.is_prune_due);
+    assert_eq!(record.timelines[0].unverified, Some(7));
+
+    progress.unverified = None;
+    progress.verified_ms = 9;
+    record.set_progress(&progress);
+    assert_eq!(record.timelines[0].unverified, None);
+    assert_eq!(record.verified_ms, 9);
 }
 
 #[test]

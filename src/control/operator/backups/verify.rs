@@ -12,17 +12,13 @@ use k8s_openapi::api::core::v1::Pod;
 use kube::api::{DeleteParams, PostParams};
 use kube::runtime::reflector::ObjectRef;
 use kube::{Api, ResourceExt};
-use tokio::sync::Semaphore;
 
 use pontoon_backup::schedule::VERIFY_TIMEOUT;
-use pontoon_backup::{events, now_ms};
 use pontoon_kube::Cache;
 use pontoon_kube::launch::{ArchiveSource, Verified};
-use pontoon_kube::names::CONTAINER;
-use pontoon_kube::names::{label, reason};
+use pontoon_kube::names::{CONTAINER, label};
 
 use super::error::Error;
-use super::ledger::Stored;
 use super::record::Record;
 use super::task::TaskContext;
 use crate::pods;
@@ -37,9 +33,6 @@ const START_TIMEOUT: Duration = Duration::from_secs(10 * 60);
 const RATE_MIN: u64 = 1 << 20;
 /// Maximum number of characters of a pod's error message that are reported.
 const MESSAGE_LEN_MAX: usize = 600;
-
-/// Limits the number of concurrent verification pods.
-static PERMITS: Semaphore = Semaphore::const_new(2);
 
 /// A full backup that awaits its verification.
 pub(super) struct Unverified {
@@ -89,30 +82,16 @@ pub(super) async fn delete_pod(task: &TaskContext, name: &str) -> Result<(), Err
     }
 }
 
-pub(super) async fn verify(task: TaskContext, backup: Unverified) -> Result<(), Error> {
-    let _permit = PERMITS.acquire().await;
+/// Verifies `backup`. The pod is left to [`leftover`] if it succeeds, and is deleted otherwise, so
+/// that a retry gets a new one.
+pub(super) async fn load(task: &TaskContext, backup: &Unverified) -> Result<Verified, Error> {
     let name = backup.pod_name(&task.cache);
-    let outcome = run_pod(&task, &name, &backup).await;
-
-    let now = now_ms();
-    let finished = |stored: &mut Stored| {
-        let record = &mut stored.record;
-        record.is_prune_due = true;
-        if outcome.is_ok() {
-            record.verified_ms = now;
-            // A newer full backup may have been taken meanwhile.
-            record.change(&backup.source, |timeline| {
-                timeline.unverified.take_if(|ms| *ms == backup.started_ms);
-            });
-        }
-    };
-    task.update(finished).await?;
-
-    if let Ok(Verified { index, keys }) = &outcome {
-        task.note(reason::VERIFIED, events::verified(*index, *keys))
-            .await;
+    let outcome = run_pod(task, &name, backup).await;
+    if outcome.is_err() {
+        // The failure of the verification is the one to report.
+        let _ = delete_pod(task, &name).await;
     }
-    outcome.and(delete_pod(&task, &name).await)
+    outcome
 }
 
 async fn run_pod(task: &TaskContext, name: &str, backup: &Unverified) -> Result<Verified, Error> {
