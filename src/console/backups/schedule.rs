@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 use tokio::sync::Notify;
 use tokio::time::MissedTickBehavior;
 
+use pontoon_backup::job::are_bases_busy;
 use pontoon_backup::schedule::{Base, is_base_due};
 use pontoon_console_provisioning::task_failures::TaskFailures;
 use pontoon_console_provisioning::{Error, now_ms};
@@ -151,6 +152,7 @@ fn start_jobs(
         hour: service.backup_hour,
         archive_due: overview.as_ref().is_some_and(|o| o.archive_due),
         segment_due: overview.as_ref().is_some_and(|o| o.segment_due),
+        are_bases_busy: are_bases_busy(),
         may_back_up: is_poll && service.wanted == DesiredState::On && overview.is_some(),
         may_verify: true,
         may_prune: !backups.is_being_read(service),

@@ -36,6 +36,7 @@ use kube::ResourceExt;
 use tokio::task::JoinSet;
 
 use pontoon_admin_client::topology::statuses;
+use pontoon_backup::job::are_bases_busy;
 use pontoon_backup::now_ms;
 use pontoon_kube::Cache;
 use pontoon_kube::launch::Restore;
@@ -338,6 +339,7 @@ impl Backups {
             is_log_requested: requests.archive.is_some() || is_awaited,
             archive_due: statuses.clone().any(|status| status.archive_due),
             segment_due: statuses.any(|status| status.segment_due),
+            are_bases_busy: are_bases_busy(),
             may_back_up: has_primary,
             may_verify: self.last_writes.is_empty(),
             may_prune: has_primary

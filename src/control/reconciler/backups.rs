@@ -18,7 +18,6 @@ mod tests;
 use std::time::{Duration, Instant};
 
 use pontoon_backup::events::{BACKUP_FAILED, PRUNE_FAILED, VERIFY_FAILED};
-use pontoon_backup::job::are_bases_busy;
 use pontoon_backup::schedule::{
     Base, LOG_INTERVAL_MS, is_base_due, retry_delay, verify_retry_delay,
 };
@@ -39,6 +38,8 @@ pub struct Spec {
     pub archive_due: bool,
     /// A node has a complete log segment that is not archived yet.
     pub segment_due: bool,
+    /// A further full backup would have to wait for those of other clusters.
+    pub are_bases_busy: bool,
     pub may_back_up: bool,
     pub may_verify: bool,
     pub may_prune: bool,
@@ -130,7 +131,7 @@ impl Controller {
         let Some(last) = record.last else {
             return Some(Base::No);
         };
-        if !are_bases_busy() && is_base_due(spec.hour, last.base_ms, now_ms) {
+        if !spec.are_bases_busy && is_base_due(spec.hour, last.base_ms, now_ms) {
             return Some(Base::Due);
         }
 

@@ -67,6 +67,7 @@ fn the_schedule_takes_a_full_backup_at_once_then_the_log_then_one_daily() {
     assert_eq!(due(LOG_INTERVAL_MS - 1, |_| ()), []);
     assert_eq!(due(LOG_INTERVAL_MS, |_| ()), [LOG]);
     assert_eq!(due(DAY_MS, |_| ()), [Job::Backup(Base::Due)]);
+    assert_eq!(due(DAY_MS, |s| s.are_bases_busy = true), [LOG]);
     assert_eq!(due(DAY_MS, |s| s.may_back_up = false), []);
     assert_eq!(due(PAUSE_MS, |s| s.segment_due = true), [LOG]);
     assert_eq!(due(PAUSE_MS - 1, |s| s.archive_due = true), []);
