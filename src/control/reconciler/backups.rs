@@ -191,9 +191,13 @@ impl Controller {
                 let delay = verify_retry_delay(took);
                 self.verification.record(result, VERIFY_FAILED, delay, now)
             }
+            // Pruning that had to give way is still due, and must not be repeated at once. It does
+            // not show that an earlier failure has ended.
+            Job::Prune if matches!(result, Ok(()) | Err(Failure::Interrupted)) => {
+                self.pruning.pause(now);
+                None
+            }
             Job::Prune => {
-                // Pruning that had to give way is still due, and must not be repeated at once.
-                let result = result.and(Err(Failure::Interrupted));
                 let delay = verify_retry_delay(took);
                 self.pruning.record(result, PRUNE_FAILED, delay, now)
             }

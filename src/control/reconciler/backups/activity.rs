@@ -129,6 +129,10 @@ impl Activity {
         self.reported.record(message)
     }
 
+    pub(super) fn pause(&mut self, now: Instant) {
+        self.retry_at = Some(now + PAUSE);
+    }
+
     pub(super) fn retry_now(&mut self) {
         self.retry_at = None;
     }

@@ -154,3 +154,23 @@ fn pruning_starts_after_backups_and_is_not_repeated_at_once() {
     subject.finish(Job::Verify, Ok(()));
     assert_eq!(subject.due(&record, 0, |_| ()), [Job::Prune]);
 }
+
+#[test]
+fn failed_pruning_is_retried_and_reported_once_for_each_full_backup() {
+    let mut subject = Subject::new();
+    let mut record = backed_up();
+    record.is_prune_due = true;
+    let no_backups: fn(&mut Spec) = |spec| spec.may_back_up = false;
+
+    assert!(subject.fail(Job::Prune));
+    assert_eq!(subject.due(&record, PAUSE_MS, no_backups), []);
+    assert_eq!(subject.due(&record, DAY_MS, no_backups), [Job::Prune]);
+
+    // This attempt gives way to the pruning of other clusters.
+    subject.finish(Job::Prune, Ok(()));
+    assert!(!subject.fail(Job::Prune));
+
+    record.unverified = Some("5".into());
+    assert_eq!(subject.due(&record, 0, no_backups), [Job::Verify]);
+    assert!(subject.fail(Job::Prune));
+}
