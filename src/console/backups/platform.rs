@@ -31,13 +31,15 @@ static VERIFICATIONS: Semaphore = Semaphore::const_new(1);
 impl Backups {
     /// Reads the controller's record. A full backup is named after its timeline and number.
     pub(crate) fn progress(&self, id: &str) -> anyhow::Result<Record> {
+        // Unreadable outcomes of verifications must not stop the archiving of the log.
+        let verified_ms = self.verified_ms(id).ok().flatten();
         Ok(Record {
             last: Some(LastBackups {
                 base_ms: self.stored_time_ms("base", id)?,
                 archived_ms: self.stored_time_ms("archived", id)?,
             }),
             unverified: self.store.setting(&format!("{UNVERIFIED}/{id}"))?,
-            verified_ms: self.verified_ms(id)?.map_or(0, i64::cast_unsigned),
+            verified_ms: verified_ms.map_or(0, i64::cast_unsigned),
             is_prune_due: self.store.setting(&format!("{PRUNE_DUE}/{id}"))?.is_some(),
         })
     }
@@ -262,6 +264,14 @@ mod tests {
         // The restore has started a grace period, of which `retention` does not know.
         host.backups.begin_timeline("s-1").unwrap();
         assert!(host.lock(&retention).await.unwrap().is_none());
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn unreadable_verifications_do_not_stop_the_schedule() {
+        let dir = tempfile::tempdir().unwrap();
+        let host = host(dir.path());
+        host.backups.store.set("verifications/s-1", "{").unwrap();
+        assert_eq!(host.record().unwrap().verified_ms, 0);
     }
 
     #[tokio::test(flavor = "multi_thread")]
