@@ -183,6 +183,13 @@ impl Controller {
                 if base == Base::Never {
                     return None;
                 }
+
+                // Long attempts that keep failing would otherwise load the nodes without a break.
+                let is_costly = took > PAUSE && self.backup.failure().is_some();
+                let result = match result {
+                    Err(Failure::Transient(error)) if is_costly => Err(Failure::Lasting(error)),
+                    result => result,
+                };
                 let delay = retry_delay(took);
                 self.backup.record(result, BACKUP_FAILED, delay, now)
             }

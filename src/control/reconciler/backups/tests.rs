@@ -121,6 +121,18 @@ fn a_failure_is_reported_once_and_a_transient_one_only_if_it_lasts() {
 }
 
 #[test]
+fn long_attempts_that_a_node_keeps_failing_are_delayed() {
+    let mut subject = Subject::new();
+    let is_retried_soon = [(); 4].map(|()| {
+        let failure = Failure::Transient("node 1 stopped".into());
+        let controller = &mut subject.controller;
+        controller.finish(LOG, Err(failure), PAUSE * 2, subject.start);
+        subject.due(&Record::default(), PAUSE_MS, |_| ()) == [LOG]
+    });
+    assert_eq!(is_retried_soon, [true, true, true, false]);
+}
+
+#[test]
 fn a_failed_verification_delays_only_that_of_the_same_backup() {
     let mut subject = Subject::new();
     let mut record = backed_up();
