@@ -9,7 +9,6 @@
 //!   Redis.
 
 pub mod file;
-mod old_targets;
 mod redis_format;
 mod syslog;
 
@@ -54,7 +53,6 @@ const QUIET: &str = "openraft=warn,openraft::engine=error,openraft::core::raft_c
     openraft::raft::api::protocol=warn,openraft::raft_state=warn";
 
 fn build_filter(text: &str) -> Result<EnvFilter, tracing_subscriber::filter::ParseError> {
-    let text = old_targets::translate(text);
     let mut parts = text.split(',').map(str::trim);
     if parts.any(|part| matches!(part, "info" | "warn")) && !text.contains("openraft") {
         return EnvFilter::try_new(format!("{QUIET},{text}"));
@@ -305,16 +303,10 @@ mod tests {
     }
 
     #[test]
-    fn filters_with_old_module_paths_enable_the_current_targets() {
+    fn a_filter_enables_the_crates_that_start_with_its_target() {
         for (text, expected) in [
             ("warn,pontoon=debug", (true, true, true)),
-            ("warn,pontoon::raft=debug", (true, false, false)),
             ("warn,pontoon_raft=debug", (true, false, false)),
-            ("warn,pontoon::gateway=debug", (false, true, true)),
-            (
-                "pontoon::gateway::watch=off,pontoon::gateway=debug",
-                (false, true, false),
-            ),
         ] {
             let subscriber = tracing_subscriber::fmt()
                 .with_env_filter(build_filter(text).unwrap())
