@@ -70,6 +70,12 @@ impl Deletions {
         Some(block.cause)
     }
 
+    /// Like [`Deletions::blocker`], but also gives the cause of an expected refusal.
+    pub fn obstacle(&self, id: &str) -> Option<String> {
+        let refusal = || self.services.remotes.of(id)?.obstacle().map(String::from);
+        self.blocker(id).or_else(refusal)
+    }
+
     fn block(&self, id: &str) -> anyhow::Result<Option<Block>> {
         self.store.json(&format!("{BLOCK}/{id}"))
     }
@@ -120,7 +126,7 @@ impl Deletions {
 
     /// Runs `work`, but once the loss is accepted only for [`FINAL_ARCHIVE_TIMEOUT`], so that a
     /// store that does not respond cannot delay the deletion.
-    async fn bounded(
+    pub async fn bounded(
         &self,
         id: &str,
         work: impl Future<Output = Result<(), Error>>,

@@ -298,6 +298,13 @@ impl Operations {
         self.check_state_change(id, DesiredState::Gone)?;
         self.check_unprotected(id)?;
         self.check_has_no_standby(id)?;
+        // Refuse now, because a service that is being deleted cannot be powered on or recovered.
+        if let Some(remote) = self.console.services.remotes.of(id)
+            && !accepts_loss
+            && self.service(id)?.wanted != DesiredState::Gone
+        {
+            remote.check_deletable()?;
+        }
 
         self.console.deletions.prepare(id, accepts_loss)?;
         if accepts_loss {

@@ -38,6 +38,7 @@ use pontoon_control::model::{DesiredState, Health, Node, Overview, Service};
 use pontoon_control::planner::ServiceStatus;
 use pontoon_control::shards::service_of;
 use pontoon_kube::names::deletion::{ACCEPT_LOSS, BLOCKED};
+use pontoon_reconciler::deletion::loss_text;
 
 use crate::cluster::Cluster;
 use crate::manifest::{self, Resource};
@@ -437,6 +438,18 @@ impl Monitor {
                 "the operator has not started to delete the Cache {id}; check that it is running"
             );
             return Ok(false);
+        }
+
+        if let Err(cause) = deletions
+            .bounded(id, self.remote.archive_before_deletion())
+            .await
+        {
+            if !deletions.is_loss_accepted(id)? {
+                return deletions
+                    .set_blocked(id, cause.to_string(), started)
+                    .map(|()| false);
+            }
+            self.note("problem", &loss_text(&cause.to_string()));
         }
 
         // The console has checked for a standby. A cache that is stopped still reports its old role.

@@ -112,6 +112,14 @@ impl RemoteService for Remote {
         Remote::confirm_restore(self)
     }
 
+    fn obstacle(&self) -> Option<&'static str> {
+        Remote::obstacle(self)
+    }
+
+    fn check_deletable(&self) -> Result<(), Error> {
+        Remote::check_deletable(self)
+    }
+
     async fn rotate(&self, overlap: Duration) -> Result<(), Error> {
         Remote::rotate(self, overlap).await
     }

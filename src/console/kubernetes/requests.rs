@@ -13,9 +13,9 @@ use tokio::time::timeout;
 
 use pontoon_common::time::millis;
 use pontoon_console_backups::Backups;
-use pontoon_console_provisioning::Error;
 use pontoon_console_provisioning::backup::Backup;
 use pontoon_console_provisioning::limits::LOG_SHOWN_LEN;
+use pontoon_console_provisioning::{Error, now_ms};
 use pontoon_console_service_state::remote::RemoteService;
 use pontoon_control::model::Connection;
 use pontoon_kube::names::{CLIENT_PORT, Names, request};
@@ -34,6 +34,18 @@ const ROTATION_TIMEOUT: Duration = Duration::from_secs(60);
 /// console sees it respond.
 const EVICTION_TIMEOUT: Duration = Duration::from_secs(20);
 pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(500);
+
+const NO_PRIMARY: &str = "in Kubernetes that needs a primary, and the service has none";
+
+/// Whether the console must have the log archived before a deletion: the cache has backups and may
+/// have served, but has no finalizer yet, for example because its operator is down.
+fn has_writes_to_archive(cache: &Resource) -> bool {
+    let status = &cache.status;
+    let was_archived = status.backup.as_ref().is_some_and(|b| !b.files.is_empty());
+    let is_starting = status.phase == "Starting" && status.primary.is_none();
+    let is_new = status.cluster_id.is_empty() || is_starting && !was_archived;
+    cache.has_backups() && !is_new && !cache.has_finalizer
+}
 
 /// Whether the cache, and each of its shards, has a primary.
 fn has_primaries(cache: &Resource) -> bool {
@@ -148,6 +160,60 @@ impl Remote {
             Some(error) => Err(Error::Conflict(error)),
             None => Ok(added(&before, backups_of(&cache))),
         }
+    }
+
+    /// Why the last writes cannot be archived, judging by the `Cache` as it was last read.
+    pub(crate) fn obstacle(&self) -> Option<&'static str> {
+        let cache = self.cache().ok()?;
+        (has_writes_to_archive(&cache) && !has_primaries(&cache)).then_some(NO_PRIMARY)
+    }
+
+    /// Fails if a deletion could not archive the last writes.
+    pub(crate) fn check_deletable(&self) -> Result<(), Error> {
+        let Some(cause) = self.obstacle() else {
+            return Ok(());
+        };
+        Err(Error::Conflict(format!(
+            "cannot archive the last writes, so nothing was deleted: {cause}. Power the service on \
+             or recover it first, or accept the loss with --accept-loss (accept_loss=true)"
+        )))
+    }
+
+    /// Archives the log of a service that is being deleted, unless its operator will do that
+    /// itself. It polls the API server directly: the caller is the monitor, which cannot update
+    /// the observed state during the call.
+    pub(crate) async fn archive_before_deletion(&self) -> Result<(), Error> {
+        let id = self.id.as_str();
+        let api = &self.cluster()?.api;
+        let Some(cache) = api.cache(id).await?.filter(has_writes_to_archive) else {
+            return Ok(());
+        };
+        if !has_primaries(&cache) {
+            return Err(Error::Conflict(NO_PRIMARY.into()));
+        }
+
+        let token = new_token();
+        let started_ms = now_ms();
+        let archive = async {
+            let patch = json!({ "metadata": { "annotations": { request::ARCHIVE: token } } });
+            let mut cache = Some(api.patch_cache(id, &patch).await?);
+            while let Some(now) = cache {
+                if let Some(report) = outcome_of(&now, false, &token) {
+                    if let Some(error) = report.error {
+                        return Err(Error::Conflict(error));
+                    }
+                    let setting = format!("archived/{id}");
+                    self.store.set(&setting, &started_ms.to_string())?;
+                    break;
+                }
+                tokio::time::sleep(POLL_INTERVAL).await;
+                cache = api.cache(id).await?;
+            }
+            Ok(())
+        };
+
+        let archived = timeout(ARCHIVE_TIMEOUT, archive).await;
+        archived.map_err(|_| still_requested("archiving", ARCHIVE_TIMEOUT))?
     }
 
     /// Records the verification of the newest full backup, if it has been verified. The operator

@@ -46,6 +46,12 @@ pub trait RemoteService: Send + Sync {
     /// already in progress.
     fn confirm_restore(&self) -> Result<(), Error>;
 
+    /// Why the last writes cannot be archived before a deletion.
+    fn obstacle(&self) -> Option<&'static str>;
+
+    /// Fails if a deletion could not archive the last writes.
+    fn check_deletable(&self) -> Result<(), Error>;
+
     /// Replaces the password, and waits until the new one is in the connection details.
     async fn rotate(&self, overlap: Duration) -> Result<(), Error>;
 

@@ -100,6 +100,6 @@ pub fn blocked_text(cause: &str, acceptance: &str) -> String {
 }
 
 /// Describes a loss that a user has accepted.
-fn loss_text(cause: &str) -> String {
+pub fn loss_text(cause: &str) -> String {
     format!("the backups lack the last writes before the deletion, as was accepted: {cause}")
 }

@@ -114,7 +114,7 @@ pub(super) fn delete_page(
 ) -> Result<Response, Error> {
     let name = changeable(caller, id)?.service.name;
     let path = Tab::Overview.path(id);
-    let blocker = caller.console().deletions.blocker(id);
+    let blocker = caller.console().deletions.obstacle(id);
     let (accept_loss, button) = match blocker {
         Some(_) => ("true", "Delete and accept the loss"),
         None => ("false", "Delete service"),
