@@ -207,6 +207,17 @@ impl Backups {
         deployment.ok_or_else(|| Error::Conflict("the service has not started yet".into()))
     }
 
+    /// The number of the newest manifest known to be in the archive of `cluster`, or 0.
+    pub(crate) fn seen(&self, id: &str, cluster: &str) -> anyhow::Result<u64> {
+        let mut timelines = self.store.timelines(id)?;
+        // The timelines of a removed shard are recorded under their own names.
+        timelines.extend(self.store.timelines(cluster)?);
+
+        let timeline = timelines.iter().find(|(name, _)| name == cluster);
+        Ok(timeline.map_or(0, |(_, seen)| *seen))
+    }
+
+    /// With `create`, a missing archive is created, unless it is known to have had manifests.
     pub(crate) async fn open_repository(
         &self,
         id: &str,
@@ -215,7 +226,12 @@ impl Backups {
     ) -> Result<Repository, Error> {
         let url = self.backup_store_url(id)?;
         let key = &self.archives.key;
-        let repository = Repository::open(&url, key, cluster, create).await?;
+        let repository = if create {
+            let seen = self.seen(id, cluster)?;
+            Repository::open_for_writing(&url, key, cluster, seen).await?
+        } else {
+            Repository::open(&url, key, cluster, false).await?
+        };
         let repository = repository.of_console(self.archives.run);
         Ok(repository.knowing(self.manifest_cache.of(cluster)))
     }
@@ -358,7 +374,30 @@ pub async fn adopt_archive(backups: Arc<Backups>, found: DiscoveredService) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::backups;
+    use crate::testing::{backups, backups_with_one};
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn an_archive_that_has_disappeared_gets_no_new_key() {
+        let dir = tempfile::tempdir().unwrap();
+        let backups = backups_with_one(dir.path());
+        let store = dir.path().join("archive");
+
+        // The second timeline is that of a removed shard.
+        for (owner, cluster) in [("s-1", "c-1"), ("c-2", "c-2")] {
+            backups.open_repository("s-1", cluster, true).await.unwrap();
+            backups.store.archived(owner, cluster, 4).unwrap();
+            backups.open_repository("s-1", cluster, true).await.unwrap();
+            std::fs::remove_dir_all(&store).unwrap();
+
+            let opened = backups.open_repository("s-1", cluster, true).await;
+            let error = opened.err().unwrap().to_string();
+            assert!(error.contains("is 0, but manifest 4 was"), "{error}");
+            assert!(!store.join(cluster).exists());
+
+            backups.store.forget_timeline(owner, cluster).unwrap();
+            backups.open_repository("s-1", cluster, true).await.unwrap();
+        }
+    }
 
     #[tokio::test(flavor = "multi_thread")]
     async fn an_adopted_service_gets_the_region_whose_store_has_its_archive() {

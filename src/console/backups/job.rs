@@ -61,12 +61,9 @@ impl Backups {
         let saved = SavedSettings::read(&self.cluster_dir(id)?, &[], &[])?;
         settings::record(&repository, &saved.inherited()).await?;
 
-        let timelines = self.store.timelines(id)?;
-        let timeline = timelines.iter().find(|(name, _)| name == cluster);
-
         let job = Job {
             repository: &repository,
-            seen: timeline.map_or(0, |(_, seen)| *seen),
+            seen: self.seen(id, cluster)?,
             base,
         };
         let mut recorder = Recorder {

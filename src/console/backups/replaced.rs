@@ -161,6 +161,11 @@ impl Backups {
         is_own: bool,
     ) -> Result<(), Error> {
         let timeline = cluster.spec.cluster_id.clone();
+        // The command lacks the console's records, and would recreate an archive that is missing.
+        if self.seen(id, &timeline)? > 0 {
+            self.open_repository(id, &timeline, true).await?;
+        }
+
         let args = [
             "backup".into(),
             "archive".into(),

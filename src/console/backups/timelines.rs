@@ -111,7 +111,12 @@ impl Backups {
     }
 
     /// The time until which `cluster` held the service's data.
-    fn current_until_ms(&self, id: &str, cluster: &str, current: &str) -> anyhow::Result<u64> {
+    pub(crate) fn current_until_ms(
+        &self,
+        id: &str,
+        cluster: &str,
+        current: &str,
+    ) -> anyhow::Result<u64> {
         if cluster == current {
             return Ok(u64::MAX);
         }

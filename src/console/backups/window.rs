@@ -1,7 +1,8 @@
 //! The recovery window of a service, and the outcome of each full backup's verification.
 //!
 //! Invariant: the window extends to the current time only while the service has a primary, because
-//! only then can a restore first archive the most recent writes.
+//! only then can a restore first archive the most recent writes. While the current timeline has no
+//! full backup, the window ends at the restore that started that timeline.
 
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
@@ -211,6 +212,7 @@ impl Backups {
                     || self.known_damage(&file.timeline, file.number).is_none()
             };
             Timeline {
+                cluster: files[0].timeline.clone(),
                 coverage: coverage_of(files.iter().filter(is_usable).map(end)),
                 ..Timeline::default()
             }
@@ -221,13 +223,15 @@ impl Backups {
             point_in_time,
             ..History::default()
         };
-        if let Some(range) = history
-            .timelines
-            .iter_mut()
-            .rev()
-            .find_map(|t| t.coverage.as_mut())
+        let current = self.services.cluster_of(id);
+        let current = current.or_else(|| Some(files.last()?.timeline.clone()));
+        if let Some(newest) = history.timelines.iter_mut().rfind(|t| t.coverage.is_some())
+            && let Some(range) = &mut newest.coverage
         {
-            range.to_ms = range.to_ms.max(archived_ms.max(present).unwrap_or(0));
+            let current = current.unwrap_or_default();
+            let until_ms = self.current_until_ms(id, &newest.cluster, &current)?;
+            let latest_ms = archived_ms.max(present).unwrap_or(0);
+            range.to_ms = range.to_ms.max(latest_ms.min(until_ms));
         }
         let range = history.window();
 
@@ -290,6 +294,15 @@ mod tests {
         let before = now_ms().cast_unsigned();
         assert!(range(&overview, &files).1 >= Some(before));
         assert_eq!(range(&overview, &[]), (None, None));
+
+        // A restore has started a timeline that has no full backup.
+        backups.record_replacement("s-1", "c", 5000).unwrap();
+        let later = Backup {
+            timeline: "d".into(),
+            ..file("log", 6)
+        };
+        let files = [file("base", 1), file("log", 2), later];
+        assert_eq!(range(&overview, &files), (Some(1000), Some(5000)));
     }
 
     #[tokio::test(flavor = "multi_thread")]

@@ -109,6 +109,25 @@ impl Repository {
         Repository::open_in(store_of(url)?, url, master, service, create).await
     }
 
+    /// Opens an archive for writing. `seen` is the number of the newest manifest known to have been
+    /// written. A missing archive is created only if that is 0, because a store that is not mounted
+    /// looks empty, and a new data key would not open the files that return.
+    ///
+    /// # Errors
+    /// Fails if the store is unreachable, the master key is wrong, or the archive has disappeared.
+    pub async fn open_for_writing(
+        url: &str,
+        master: &MasterKey,
+        service: &str,
+        seen: u64,
+    ) -> Result<Repository, Error> {
+        let location = store_of(url)?;
+        match Repository::open_in(location, url, master, service, seen == 0).await {
+            Err(Error::Reach(_)) if seen > 0 => Err(Error::RolledBack { found: 0, seen }),
+            opened => opened,
+        }
+    }
+
     /// Opens an archive in a remote store with `credentials` instead of the environment variables.
     ///
     /// # Errors

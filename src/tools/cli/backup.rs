@@ -624,11 +624,24 @@ impl SourceArgs {
         Seen::new(&self.place, repository, self.target.dir())
     }
 
+    /// Opens a cluster's archive. Creates a missing one, unless a record shows that it had backups.
+    async fn open_or_create(&self, cluster_id: &str) -> anyhow::Result<Repository> {
+        let place = &self.place;
+        let master = place.load_master_key()?;
+        match Repository::open(&place.store, &master, cluster_id, false).await {
+            Err(backup::Error::Reach(_)) => {
+                seen::check_missing(place, cluster_id, self.target.dir())?;
+                place.open_repository(cluster_id, true).await
+            }
+            opened => Ok(opened?),
+        }
+    }
+
     /// Opens a cluster's archive for writing. Only one cluster directory may write to an archive:
     /// with --dir, this checks or records which one (see [`writer::claim`]). With --addr, there is
     /// no such check.
     async fn open_archive(&self, cluster_id: &str) -> anyhow::Result<Repository> {
-        let repository = self.place.open_repository(cluster_id, true).await?;
+        let repository = self.open_or_create(cluster_id).await?;
         match self.target.dir() {
             Some(dir) if self.take_over => writer::take_over(&repository, dir).await?,
             Some(dir) => writer::claim(&repository, dir).await?,

@@ -377,7 +377,12 @@ def test_an_archive_that_was_rolled_back_is_refused(new_cluster, backup, tmp_pat
         manifest.unlink()
     assert "restore that index" in refusal("stranger", *fork)
 
-    shutil.rmtree(archive)
+    # An archive that has disappeared gets no new data key.
+    shutil.rmtree(store)
+    for verb in "archive", "create":
+        refusal("stranger", verb, "--dir", cluster.dir)
+    assert not archive.exists()
+
     shutil.copytree(tmp_path / "earlier", archive)
     for command in fork, ["list"], ["verify"]:
         refusal("writer", *command)

@@ -30,9 +30,12 @@ def test_a_restore_in_place_keeps_unarchived_writes(new_cluster, backup, tmp_pat
     assert list(cluster.dir.rglob("node-1/log/node.log"))
     assert f"--replaced {old_id}" in done.stdout and "changes nothing" not in done.stderr
 
+    archive = ["archive", "--dir", cluster.dir, "--replaced"]
     if is_archive_lost:
         shutil.rmtree(tmp_path / "archive")
-    archive = ["archive", "--dir", cluster.dir, "--replaced"]
+        refused = backup(*archive, old_id, check=False)
+        for record in refused.stderr.split("by deleting ")[1].strip().split(" and "):
+            os.unlink(record)
     assert "does not exist" in backup(*archive, "unknown", check=False).stderr
     backup(*archive, old_id)
     assert "no new backups" in backup(*archive, old_id).stdout

@@ -57,6 +57,19 @@ def test_the_console_repairs_its_archives(new_console, tmp_path):
     assert (shop.archive / "copy/key").read_bytes() == key
 
 
+def test_an_archive_that_has_disappeared_gets_no_new_key(new_console, tmp_path):
+    shop = Shop(new_console(), "startup")
+    first = verified_backup(shop)
+    away = shop.archive.rename(tmp_path / "away")
+
+    refused = shop.cli("backup", check=False)
+    assert refused.returncode != 0 and "rolled back" in refused.stderr
+    assert not list(shop.archive.glob("**/key"))
+
+    shutil.copytree(away, shop.archive, dirs_exist_ok=True)
+    assert shop.back_up()["number"] > first["number"]
+
+
 @pytest.mark.long
 @pytest.mark.broken_disk
 def test_a_standby_that_a_backup_finds_corrupt_is_replaced(new_console):

@@ -2,6 +2,7 @@
 
 import concurrent.futures
 import contextlib
+import os
 import shutil
 import threading
 
@@ -169,6 +170,9 @@ def test_full_backups_that_tear_a_transaction_are_restored_on_request(launch, ba
     # Shard 2 keeps only a full backup from after the transaction.
     shard = service.shards[2]
     shutil.rmtree(tmp_path / "archive" / shard.status()["cluster_id"])
+    refused = backup("create", "--dir", shard.dir, check=False)
+    for record in refused.stderr.split("by deleting ")[1].strip().split(" and "):
+        os.unlink(record)
     backup("create", "--dir", shard.dir)
 
     fork = ["restore", "--to", tmp_path / "fork", "--port", free_ports_in_a_row(3)]

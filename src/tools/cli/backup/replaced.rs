@@ -68,8 +68,11 @@ pub(super) async fn archive(
     let mut results = Vec::new();
     if supervisor::shards::has_had_shards(dir) && !is_single && !is_removed {
         // A cluster that was replaced before its first backup has no archive yet.
-        let is_here = replaced::path(dir, cluster_id).exists();
-        let repository = args.place.open_repository(cluster_id, is_here).await?;
+        let repository = if replaced::path(dir, cluster_id).exists() {
+            args.open_or_create(cluster_id).await?
+        } else {
+            args.place.open_repository(cluster_id, false).await?
+        };
         if let Some(names) = unlisted_shards(dir, &repository).await? {
             add_shards(args, dir, &names).await?;
         }
@@ -109,7 +112,7 @@ pub(super) async fn unlisted_shards(
 async fn add_shards(args: &SourceArgs, root: &Path, names: &[String]) -> anyhow::Result<()> {
     let mut others = Vec::new();
     for name in names {
-        let repository = args.place.open_repository(name, true).await?;
+        let repository = args.open_or_create(name).await?;
         if Inventory::read(&repository, 0).await?.coverage().is_some() {
             others.push(repository);
             continue;
@@ -153,6 +156,8 @@ pub(super) async fn archive_one(
 
     let locked = lock(&cluster.dir).await;
     let _lock = locked.with_context(|| format!("cannot lock {}", cluster.dir.display()))?;
+    // The second attempt below would not find the records in `dir`.
+    args.open_or_create(cluster_id).await?;
     // A removed shard's directory has moved to `cluster.dir`, and is still the writer of its
     // archive.
     let repository = match args.open_archive(cluster_id).await {

@@ -5,7 +5,8 @@
 //! another user may restore the cluster. A user without a writable state directory, as in a
 //! container, keeps it beside the master key.
 //!
-//! Invariant: a record never has a number that the archive has not reached.
+//! Invariants: a record never has a number that the archive has not reached. An archive that has a
+//! record gets no new data key.
 
 use std::collections::BTreeSet;
 use std::io::ErrorKind;
@@ -27,13 +28,20 @@ const PREFIX: &str = "archive-seen";
 /// The records of one archive.
 pub(super) struct Seen<'a> {
     repository: &'a Repository,
-    cluster_dir: Option<PathBuf>,
-    /// The directories that commands without a cluster read. The first writable one is written.
-    user_dirs: Vec<PathBuf>,
+    dirs: RecordDirs,
     /// The name of the record of this store.
     name: String,
     /// The name of the record of the store that got the last backup, which all copies share.
     shared_name: String,
+    /// The name of the record of this store that can be found without the archive's data key.
+    keyless_name: String,
+}
+
+/// The directories that have records.
+struct RecordDirs {
+    cluster: Option<PathBuf>,
+    /// The directories that commands without a cluster read. The first writable one is written.
+    user: Vec<PathBuf>,
 }
 
 fn state_dir() -> Option<PathBuf> {
@@ -48,33 +56,47 @@ fn key_dir(master_key: &Path) -> Option<PathBuf> {
     file.parent().filter(|_| file.is_file()).map(PathBuf::from)
 }
 
-impl<'a> Seen<'a> {
-    pub(super) fn new(
-        place: &ArchiveArgs,
-        repository: &'a Repository,
-        cluster_dir: Option<&Path>,
-    ) -> Seen<'a> {
-        let root = cluster_dir.map(|dir| root_of(dir).unwrap_or_else(|| dir.into()));
+fn store_name(place: &ArchiveArgs) -> String {
+    match Path::new(&place.store).canonicalize() {
+        Ok(dir) => dir.display().to_string(),
+        Err(_) => place.store.trim_end_matches('/').into(),
+    }
+}
 
-        // A copy of the archive in another store may be older, so each store has its own record.
-        let store = match Path::new(&place.store).canonicalize() {
-            Ok(dir) => dir.display().to_string(),
-            Err(_) => place.store.trim_end_matches('/').into(),
-        };
-        let name_of = |store: &str| {
-            let archive = format!("{store} {}", repository.key.archive_id());
-            let hash = xxh3_64(archive.as_bytes());
-            format!("{PREFIX}-{}-{hash:016x}", repository.service())
-        };
-        Seen {
-            repository,
-            cluster_dir: root,
-            user_dirs: state_dir()
+/// The file name of a record. An empty `store` or `archive_id` stands for any.
+fn record_name(service: &str, store: &str, archive_id: &str) -> String {
+    let hash = xxh3_64(format!("{store} {archive_id}").as_bytes());
+    format!("{PREFIX}-{service}-{hash:016x}")
+}
+
+fn refusal(error: &Error, records: BTreeSet<String>) -> anyhow::Error {
+    anyhow!(
+        "{error}; put the missing files back, or accept their loss by deleting {}",
+        Vec::from_iter(records).join(" and ")
+    )
+}
+
+/// Fails if the store, which has no data key for `service`, is known to have had its manifests.
+pub(super) fn check_missing(
+    place: &ArchiveArgs,
+    service: &str,
+    cluster_dir: Option<&Path>,
+) -> anyhow::Result<()> {
+    let name = record_name(service, &store_name(place), "");
+    match RecordDirs::new(place, cluster_dir).find(&name)? {
+        (0, _) => Ok(()),
+        (seen, files) => Err(refusal(&Error::RolledBack { found: 0, seen }, files)),
+    }
+}
+
+impl RecordDirs {
+    fn new(place: &ArchiveArgs, cluster_dir: Option<&Path>) -> RecordDirs {
+        RecordDirs {
+            cluster: cluster_dir.map(|dir| root_of(dir).unwrap_or_else(|| dir.into())),
+            user: state_dir()
                 .into_iter()
                 .chain(key_dir(&place.master_key))
                 .collect(),
-            name: name_of(&store),
-            shared_name: name_of(""),
         }
     }
 
@@ -94,7 +116,7 @@ impl<'a> Seen<'a> {
     fn find(&self, name: &str) -> anyhow::Result<(u64, BTreeSet<String>)> {
         let mut seen = 0;
         let mut files = BTreeSet::new();
-        for dir in self.cluster_dir.iter().chain(&self.user_dirs) {
+        for dir in self.cluster.iter().chain(&self.user) {
             let path = dir.join(name);
             let number = Self::read(&path)?;
             seen = seen.max(number);
@@ -102,21 +124,38 @@ impl<'a> Seen<'a> {
         }
         Ok((seen, files))
     }
+}
+
+impl<'a> Seen<'a> {
+    pub(super) fn new(
+        place: &ArchiveArgs,
+        repository: &'a Repository,
+        cluster_dir: Option<&Path>,
+    ) -> Seen<'a> {
+        // A copy of the archive in another store may be older, so each store has its own record.
+        let store = store_name(place);
+        let service = repository.service();
+        let archive_id = repository.key.archive_id();
+        Seen {
+            repository,
+            dirs: RecordDirs::new(place, cluster_dir),
+            name: record_name(service, &store, &archive_id),
+            shared_name: record_name(service, "", &archive_id),
+            keyless_name: record_name(service, &store, ""),
+        }
+    }
 
     /// Fails if the archive ends before a recorded manifest. Returns whether there is a record.
     pub(super) async fn check(&self) -> anyhow::Result<bool> {
-        let (seen, mut files) = self.find(&self.name)?;
+        let (seen, mut files) = self.dirs.find(&self.name)?;
         if seen == 0 {
             return Ok(false);
         }
 
         match Inventory::read(self.repository, seen).await {
             Err(error @ Error::RolledBack { .. }) => {
-                files.extend(self.find(&self.shared_name)?.1);
-                bail!(
-                    "{error}; put the missing files back, or accept their loss by deleting {}",
-                    Vec::from_iter(files).join(" and ")
-                )
+                files.extend(self.dirs.find(&self.shared_name)?.1);
+                Err(refusal(&error, files))
             }
             read => Ok(read.map(|_| true)?),
         }
@@ -124,7 +163,7 @@ impl<'a> Seen<'a> {
 
     /// Fails if the archive ends before its last backup, whichever store that went to.
     pub(super) async fn check_copy(&self) -> anyhow::Result<()> {
-        let (seen, _) = self.find(&self.shared_name)?;
+        let (seen, _) = self.dirs.find(&self.shared_name)?;
         if seen == 0 {
             return Ok(());
         }
@@ -143,9 +182,13 @@ impl<'a> Seen<'a> {
     pub(super) async fn record(&self, is_current: bool) -> anyhow::Result<()> {
         let newest = Inventory::read(self.repository, 0).await?.newest;
         let write = |dir: &Path| {
-            for (name, may_decrease) in [(&self.name, false), (&self.shared_name, is_current)] {
+            for (name, may_decrease) in [
+                (&self.name, false),
+                (&self.shared_name, is_current),
+                (&self.keyless_name, is_current),
+            ] {
                 let path = dir.join(name);
-                let old = Self::read(&path)?;
+                let old = RecordDirs::read(&path)?;
                 if old < newest || may_decrease && old > newest {
                     let text = format!("{newest}\n");
                     std::fs::create_dir_all(dir)
@@ -157,11 +200,11 @@ impl<'a> Seen<'a> {
         };
 
         // The user who takes the backups need not be allowed to change the cluster's directory.
-        if let Some(dir) = &self.cluster_dir {
+        if let Some(dir) = &self.dirs.cluster {
             let _ = write(dir);
         }
         let mut first_error = None;
-        for dir in &self.user_dirs {
+        for dir in &self.dirs.user {
             match write(dir) {
                 Ok(()) => return Ok(()),
                 Err(error) => first_error = first_error.or(Some(error)),
