@@ -9,7 +9,7 @@ mod targets;
 use std::time::{Duration, Instant};
 
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 #[global_allocator]
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
@@ -66,14 +66,18 @@ fn seeds(target: &str) -> Vec<(String, Vec<u8>)> {
 
 /// Runs a target and checks how much it allocated. A failure prints the input.
 fn run(target: targets::Target, name: &str, input: &[u8]) {
-    let allocated = tikv_jemalloc_ctl::thread::allocatedp::read().expect("jemalloc counts");
-    let before = allocated.get();
+    let allocated = || {
+        pontoon_common::memory::thread_totals()
+            .expect("jemalloc counts")
+            .0
+    };
+    let before = allocated();
     if let Err(panic) = std::panic::catch_unwind(|| target(input)) {
         eprintln!("the input, {name}: {}", input.escape_ascii());
         std::panic::resume_unwind(panic);
     }
 
-    let used = allocated.get() - before;
+    let used = allocated() - before;
     assert!(
         used <= allocation_limit(input.len()),
         "{name} took {used} bytes: {}",

@@ -14,7 +14,7 @@ use anyhow::ensure;
 use parking_lot::Mutex;
 use rand::rngs::StdRng;
 use rand::seq::SliceRandom;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use crate::checks;
 use crate::cluster::{Cluster, Setup, retry};

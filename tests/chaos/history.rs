@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::SeqCst};
 use std::time::Instant;
 
 use parking_lot::Mutex;
-use rand::Rng;
+use rand::RngExt;
 
 use crate::client::{Request, request};
 use crate::model::{NEVER, Op, Operation, Reply};
@@ -163,7 +163,7 @@ impl Keys {
     }
 
     /// Chooses the key for a client's next operation, among the keys assigned to that client.
-    pub(crate) fn pick(&self, client: usize, rng: &mut impl Rng) -> Arc<TrackedKey> {
+    pub(crate) fn pick(&self, client: usize, rng: &mut impl RngExt) -> Arc<TrackedKey> {
         let slot = loop {
             let slot = rng.random_range(0..self.live.len());
             if (slot + client) % self.clients < CLIENTS_PER_KEY_MAX {

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use anyhow::Context;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use crate::checks::{self, Findings};
 use crate::cluster::{self, Cluster, Setup};

@@ -23,7 +23,7 @@ mod stream_additions;
 mod string_additions;
 
 use anyhow::ensure;
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 

@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use rand::Rng;
+use rand::RngExt;
 
 use pontoon_net::tls::Identity;
 use pontoon_net::transport::{Accepted, Protocol};

@@ -11,7 +11,7 @@ use std::collections::BTreeSet;
 use std::io;
 use std::time::Duration;
 
-use rand::Rng;
+use rand::RngExt;
 
 use pontoon_resp::Value;
 

@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 use std::io;
 use std::time::{Duration, Instant};
 
-use rand::Rng;
+use rand::RngExt;
 use tokio::task::LocalSet;
 use tokio::time::{sleep, timeout};
 

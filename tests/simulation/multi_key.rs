@@ -7,7 +7,7 @@
 use std::io;
 use std::time::Duration;
 
-use rand::Rng;
+use rand::RngExt;
 
 use pontoon_resp::Value;
 

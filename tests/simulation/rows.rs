@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-use parking_lot::{Mutex, RwLock};
+use parking_lot::{Mutex, RecursiveRwLock};
 use xxhash_rust::xxh3::xxh3_64;
 
 use pontoon_common::write_batch::RowOp;
@@ -37,7 +37,7 @@ pub(crate) type Rows = BTreeMap<Vec<u8>, Vec<u8>>;
 struct RowsDirectory {
     dir: PathBuf,
     /// Reads are recursive, because loading can read a cold value in the middle of a scan.
-    rows: RwLock<Rows>,
+    rows: RecursiveRwLock<Rows>,
     /// The number of reads since the first flush. Reads before that load the node, and never fail.
     reads: Mutex<Option<u64>>,
     /// Whether the last row that was read by its key is a delta row.
@@ -149,7 +149,7 @@ impl Backend for FileBackend {
         let (rows, position) = load(dir)?;
         let open = RowsDirectory {
             dir: dir.into(),
-            rows: RwLock::new(rows),
+            rows: RecursiveRwLock::new(rows),
             reads: Mutex::default(),
             was_delta: AtomicBool::default(),
         };
@@ -196,7 +196,7 @@ impl Directory for RowsDirectory {
     }
 
     fn scan(&self, from: &[u8], to: Option<&[u8]>, on_row: &mut OnRow<'_>) -> Result<(), Error> {
-        for (key, value) in self.rows.read_recursive().range(from.to_vec()..) {
+        for (key, value) in self.rows.read().range(from.to_vec()..) {
             if to.is_some_and(|to| key.as_slice() >= to) || !on_row(key, value) {
                 break;
             }
@@ -208,11 +208,7 @@ impl Directory for RowsDirectory {
         let is_delta = key.starts_with(&[DELTA]);
         let follows_delta = self.was_delta.swap(is_delta, Ordering::Relaxed);
         let is_wrong = !(is_delta && follows_delta) && self.inject_fault()?;
-        Ok(self
-            .rows
-            .read_recursive()
-            .get(key)
-            .map(|value| copy(value, is_wrong)))
+        Ok(self.rows.read().get(key).map(|value| copy(value, is_wrong)))
     }
 
     fn scan_prefixes(

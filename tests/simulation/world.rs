@@ -13,7 +13,7 @@ use openraft::rt::WatchReceiver as _;
 use parking_lot::Mutex;
 use rand::rngs::SmallRng;
 use rand::seq::SliceRandom;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use pontoon_engine::clock::ClusterClock;
 

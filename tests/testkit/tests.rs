@@ -9,7 +9,7 @@ use crate::model::{NEVER, Op, Operation, Reply, Value, step};
 use crate::{order, pace};
 use rand::rngs::StdRng;
 use rand::seq::SliceRandom;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 fn value(text: &str) -> Value {
     (!text.is_empty()).then(|| text.as_bytes().to_vec())

@@ -13,6 +13,7 @@
 //! ([`Freeing`]), and a drop-in server may load its data into the margin ([`Loading`]).
 
 mod cgroup;
+mod jemalloc;
 pub mod loan;
 mod machine;
 pub mod pressure;
@@ -25,9 +26,10 @@ use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
 
 use parking_lot::Mutex;
-use tikv_jemalloc_ctl::{Access, AsName};
 
 use super::limits::TURN_LEN_MAX;
+
+pub use jemalloc::{purge, thread_totals};
 
 const MIB: usize = 1 << 20;
 
@@ -104,7 +106,7 @@ pub fn set_plan(memory_mib: u64) {
     });
 
     pressure::read_cgroups();
-    release_huge_allocations_at_once();
+    jemalloc::release_huge_allocations_at_once();
 }
 
 /// Like [`set_plan`], for a process whose size is that of its cgroup or its machine. No `maxmemory`
@@ -406,47 +408,6 @@ impl Drop for Credit {
     fn drop(&mut self) {
         CREDIT.set(0);
         UNDRAWN.set(0);
-    }
-}
-
-/// Releases the allocator's unused pages to the operating system now. Otherwise jemalloc would
-/// release them over ten seconds.
-pub fn purge() -> Result<(), tikv_jemalloc_ctl::Error> {
-    // A concurrent call would read the temporary 0 below as the value to restore.
-    static PURGING: Mutex<()> = Mutex::new(());
-    let _purging = PURGING.lock();
-
-    let arenas: u32 = b"arenas.narenas\0"[..].name().read()?;
-    for arena in 0..arenas {
-        let setting = decay_setting(arena);
-        let setting = setting.as_bytes().name();
-        // Arenas that were never used have no such setting.
-        if let Ok(before) = Access::<isize>::read(setting) {
-            let _ = setting.write(0isize);
-            let _ = setting.write(before);
-        }
-    }
-    Ok(())
-}
-
-/// The name of the jemalloc setting for how long an arena keeps unused pages.
-fn decay_setting(arena: u32) -> String {
-    format!("arena.{arena}.dirty_decay_ms\0")
-}
-
-/// Configures jemalloc to return freed huge blocks to the system immediately. With background
-/// threads it would keep them for ten seconds, so every copy of a large value would stay resident
-/// long after its use.
-fn release_huge_allocations_at_once() {
-    // Allocate one huge block, because jemalloc creates the arena for such blocks on first use.
-    // That arena's index follows those of the ordinary arenas.
-    drop(std::hint::black_box(Vec::<u8>::with_capacity(
-        HUGE_ALLOCATION,
-    )));
-    let index = Access::<u32>::read(b"opt.narenas\0"[..].name());
-    let set = index.and_then(|index| decay_setting(index).as_bytes().name().write(0isize));
-    if let Err(error) = set {
-        tracing::warn!(%error, "cannot configure the allocator; large blocks are released late");
     }
 }
 

@@ -9,7 +9,7 @@ use std::io::{self, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 
-use rand::Rng;
+use rand::RngExt;
 
 use super::fs::{replace, sync_name};
 

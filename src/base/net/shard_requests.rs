@@ -191,7 +191,7 @@ impl<'a> ShardRequest<'a> {
             [b"PING"] => Self::Ping,
             [b"STATUS"] => Self::Status,
             [b"PUBLISH", rest @ ..] if rest.len() % 3 == 0 => {
-                let messages = rest.chunks_exact(3).map(|message| Publication {
+                let messages = rest.as_chunks::<3>().0.iter().map(|message| Publication {
                     is_sharded: message[0] == b"s",
                     channel: message[1],
                     payload: message[2],

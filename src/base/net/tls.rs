@@ -93,6 +93,10 @@ fn unusable(error: &rustls::Error) -> String {
 }
 
 /// The cryptography provider. It is always passed explicitly, so no process-wide default is needed.
+#[expect(
+    deprecated,
+    reason = "ring has no post-quantum key exchange, but builds without cmake"
+)]
 pub fn provider() -> Arc<rustls::crypto::CryptoProvider> {
     static PROVIDER: std::sync::OnceLock<Arc<rustls::crypto::CryptoProvider>> =
         std::sync::OnceLock::new();

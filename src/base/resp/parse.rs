@@ -53,7 +53,7 @@ pub struct Request<'a> {
 
 impl Request<'_> {
     /// The arguments. `buffer` must be the buffer that the request was parsed from.
-    pub fn words<'b>(&'b self, buffer: &'b [u8]) -> SmallVec<[&'b [u8]; 16]> {
+    pub fn words<'b>(&'b self, buffer: &'b [u8]) -> SmallVec<&'b [u8], 16> {
         let bytes = self.unquoted.unwrap_or(buffer);
         self.args.iter().map(|span| &bytes[span.range()]).collect()
     }

@@ -74,7 +74,9 @@ impl Resolver {
             (1, Some("_acme-challenge"), _) => {
                 let texts = self.challenges.texts().into_iter();
                 let texts = texts.filter(|_| matches!(kind, RecordType::TXT | RecordType::ANY));
-                let records = texts.map(|text| record(RData::TXT(TXT::new(vec![text]))));
+                // A challenge is a digest of 43 characters, which always fits into a record.
+                let texts = texts.flat_map(|text| TXT::try_new([text.into_bytes()].into_iter()));
+                let records = texts.map(|text| record(RData::TXT(text)));
                 return respond(ResponseCode::NoError, records.collect());
             }
             (1, Some(GATEWAY | SERVER), _) => {

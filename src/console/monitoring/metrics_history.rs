@@ -326,7 +326,7 @@ fn histogram(reply: &Value) -> Option<Histogram> {
         return None;
     };
     let number = |v: &Value| u64::try_from(v.as_int()?).ok();
-    let rows = rows.as_slice()?.chunks_exact(2);
+    let rows = rows.as_slice()?.as_chunks::<2>().0.iter();
     rows.map(|row| Some((number(&row[0])?, number(&row[1])?)))
         .collect()
 }

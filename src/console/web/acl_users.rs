@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use axum::extract::{Form, Query};
 use axum::response::Response;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use pontoon_common::input;
 use pontoon_console_provisioning::{Error, now_ms};
@@ -193,7 +193,7 @@ fn check_form(
     users: &[User],
     form: &FormState,
     outcome: Option<&Outcome>,
-) -> Markup {
+) -> Html {
     let names = users.iter().map(|user| (&user.name, &user.name));
     let (name, command, verdict) = match outcome {
         Some(Outcome::Checked {
@@ -227,7 +227,7 @@ fn check_form(
     }
 }
 
-fn durability_form(caller: &SessionUser, user: &User, path: &str) -> Markup {
+fn durability_form(caller: &SessionUser, user: &User, path: &str) -> Html {
     let current = UserDurability::of(user);
 
     html! {
@@ -253,7 +253,7 @@ fn user_table(
     users: &[User],
     logins: &ServiceLogins,
     may_change: bool,
-) -> Markup {
+) -> Html {
     let path = &Tab::Users.path(id);
     let rows = html! {
         thead {

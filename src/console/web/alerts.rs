@@ -13,7 +13,7 @@ use axum::Router;
 use axum::extract::Form;
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use pontoon_console_controller::Console;
 use pontoon_console_provisioning::Error;
@@ -100,7 +100,7 @@ fn render(caller: &SessionUser, outcome: &Outcome) -> Result<Response, Error> {
     Ok(outcome.form.respond(response))
 }
 
-fn webhooks_card(caller: &SessionUser, webhooks: &[Webhook], results: &[TestResult]) -> Markup {
+fn webhooks_card(caller: &SessionUser, webhooks: &[Webhook], results: &[TestResult]) -> Html {
     let failures = results.iter().filter(|result| !result.delivered).count();
     let tested = plural(results.len() as u64, "webhook");
 

@@ -14,7 +14,7 @@ use axum::Router;
 use axum::extract::{Form, Path};
 use axum::response::Response;
 use axum::routing::get;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use pontoon_common::input;
 use pontoon_console_backups::{GRACE_DAYS, RecoveryWindow, RestoreOption};
@@ -333,7 +333,7 @@ impl BackupsTab<'_> {
         self.overview.service.wanted != DesiredState::On
     }
 
-    fn restore_form(&self, form: &FormState) -> Markup {
+    fn restore_form(&self, form: &FormState) -> Html {
         let is_standby = standby::status::is_standby(self.caller, &self.overview.service.id);
         let obstacle = if is_standby {
             Some("Fork a standby region instead, or restore its source.")
@@ -360,7 +360,7 @@ impl BackupsTab<'_> {
         }
     }
 
-    fn fork_form(&self, form: &FormState) -> Markup {
+    fn fork_form(&self, form: &FormState) -> Html {
         let plan = form.select("fork-plan", "plan", "Plan", plan_options(self.caller));
         html! {
             form.card.point-form method="post" action=(self.path) aria-labelledby="fork-title" {
@@ -381,7 +381,7 @@ impl BackupsTab<'_> {
 
     /// Renders the card that lists the full backups. `form` is `None` for a user who cannot change
     /// the service, which hides the backup and schedule forms.
-    fn full_backups(&self, window: Option<&RecoveryWindow>, form: Option<&FormState>) -> Markup {
+    fn full_backups(&self, window: Option<&RecoveryWindow>, form: Option<&FormState>) -> Html {
         html! {
             section.card {
                 div.card-head {
@@ -402,7 +402,7 @@ impl BackupsTab<'_> {
         }
     }
 
-    fn schedule_form(&self, form: &FormState) -> Markup {
+    fn schedule_form(&self, form: &FormState) -> Html {
         let hour = self.overview.service.backup_hour;
         let unset = (String::new(), UNSCHEDULED.to_string());
         let hours = (0..24).map(|hour| (hour.to_string(), format!("{hour:02}:00")));

@@ -2,7 +2,7 @@
 
 use axum::extract::Form;
 use axum::response::{IntoResponse, Response};
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use pontoon_common::input;
 use pontoon_console_controller::operations::CreateOptions;
@@ -105,7 +105,7 @@ fn render(caller: &SessionUser, form: &FormState) -> Response {
     form.respond(page("Create a service", Some(caller), &body).into_response())
 }
 
-fn workloads(form: &FormState) -> Markup {
+fn workloads(form: &FormState) -> Html {
     let chosen = parse_workload(form.value("workload", "")).unwrap_or_default();
 
     html! {
@@ -123,7 +123,7 @@ fn workloads(form: &FormState) -> Markup {
     }
 }
 
-fn workload_card(workload: Workload, is_chosen: bool) -> Markup {
+fn workload_card(workload: Workload, is_chosen: bool) -> Html {
     let [purpose, writes, when_full] = match workload {
         Workload::Database => [
             "Jobs, locks, sessions and other data that you must keep",

@@ -9,7 +9,7 @@ use axum::Router;
 use axum::extract::{Form, Path};
 use axum::response::{IntoResponse, Redirect, Response};
 use axum::routing::get;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use pontoon_console_controller::Console;
 use pontoon_console_controller::deleted::DeletedService;
@@ -33,7 +33,7 @@ pub(crate) fn routes() -> Router<Arc<Console>> {
 
 /// Renders the "Recently deleted" card of the services page, or nothing if no deleted service can
 /// be restored.
-pub(crate) fn section(caller: &SessionUser) -> Markup {
+pub(crate) fn section(caller: &SessionUser) -> Html {
     let all = match caller.operations.deleted_services() {
         Ok(all) if all.is_empty() => return html! {},
         Ok(all) => all,
@@ -61,7 +61,7 @@ pub(crate) fn section(caller: &SessionUser) -> Markup {
     }
 }
 
-fn row(caller: &SessionUser, service: &DeletedService, may_restore: bool) -> Markup {
+fn row(caller: &SessionUser, service: &DeletedService, may_restore: bool) -> Html {
     let last_attempt = caller.console().services.jobs.of(&service.id).pop();
     let failure = last_attempt.filter(|job| job.state == JobState::Failed);
 

@@ -7,7 +7,7 @@ use std::collections::HashMap;
 
 use axum::extract::Query;
 use axum::response::IntoResponse;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use pontoon_console_db::DetailedEvent;
 use pontoon_console_provisioning::Error;
@@ -52,7 +52,7 @@ pub(crate) fn one_page(
     caller: &SessionUser,
     service: &str,
     before: Option<i64>,
-) -> Result<Markup, Error> {
+) -> Result<Html, Error> {
     let service_filter = Some(service).filter(|id| !id.is_empty());
     let mut events = caller
         .operations
@@ -89,7 +89,7 @@ pub(crate) fn one_page(
 
 /// Renders a list of events. `prefix` receives the ID of an event's service, and returns the markup
 /// to put before the event's text.
-pub(crate) fn list(events: &[DetailedEvent], prefix: impl Fn(&str) -> Markup) -> Markup {
+pub(crate) fn list(events: &[DetailedEvent], prefix: impl Fn(&str) -> Html) -> Html {
     html! {
         @if events.is_empty() { p.empty.hint { "No events." } }
         ol.events {
@@ -108,7 +108,7 @@ pub(crate) fn list(events: &[DetailedEvent], prefix: impl Fn(&str) -> Markup) ->
     }
 }
 
-fn badge(details: &Details) -> Markup {
+fn badge(details: &Details) -> Html {
     // Two stored event kinds keep their old names for compatibility. Display the current terms.
     let label = match details.event.as_str() {
         "hand-over" => "switchover",

@@ -7,7 +7,7 @@
 
 use axum::http::StatusCode;
 use axum::response::Response;
-use maud::{Markup, Render, html};
+use maud::{Html, Output, ToHtml, html};
 
 use pontoon_common::input;
 use pontoon_console_provisioning::Error;
@@ -76,7 +76,7 @@ impl FormState {
     }
 
     /// Renders the error of a control that is not a [`Field`].
-    pub(crate) fn error_at(&self, name: &str) -> Markup {
+    pub(crate) fn error_at(&self, name: &str) -> Html {
         html! {
             @if let Some(message) = self.message_at(name) {
                 p.field-error role="alert" { (message) }
@@ -85,7 +85,7 @@ impl FormState {
     }
 
     /// Renders an error that belongs to no field, as a notice for the top of the page.
-    pub(crate) fn alert(&self) -> Markup {
+    pub(crate) fn alert(&self) -> Html {
         html! {
             @if let Some(message) = self.message_at("") {
                 p.notice.error role="alert" { (message) }
@@ -251,8 +251,14 @@ impl<'a> Field<'a> {
     }
 }
 
-impl Render for Field<'_> {
-    fn render(&self) -> Markup {
+impl ToHtml for Field<'_> {
+    fn append_html_to(&self, output: &mut Output) {
+        output.push(self.render());
+    }
+}
+
+impl Field<'_> {
+    fn render(&self) -> Html {
         let id = self.id;
         let name = self.name;
         let value = self.shown_value();
@@ -322,7 +328,7 @@ impl Render for Field<'_> {
 /// A confirmation page for an action that is disruptive or cannot be undone.
 pub(crate) struct Confirmation<'a> {
     pub title: &'a str,
-    pub consequences: Markup,
+    pub consequences: Html,
     /// The path that the form is posted to.
     pub action: &'a str,
     /// The form's hidden fields.
@@ -335,7 +341,7 @@ pub(crate) struct Confirmation<'a> {
 }
 
 impl Confirmation<'_> {
-    pub(crate) fn card(&self, caller: &SessionUser, form: &FormState) -> Markup {
+    pub(crate) fn card(&self, caller: &SessionUser, form: &FormState) -> Html {
         html! {
             form.card.confirm method="post" action=(self.action) {
                 (csrf_field(caller))

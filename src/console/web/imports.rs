@@ -6,7 +6,7 @@ use axum::Json;
 use axum::extract::Form;
 use axum::http::StatusCode;
 use axum::response::Response;
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde::Deserialize;
 use utoipa::ToSchema;
 use utoipa_axum::router::OpenApiRouter;
@@ -103,11 +103,11 @@ async fn stop_import(
 }
 
 /// Renders the form that starts an import. The service's header shows its progress.
-pub(crate) fn import_form(caller: &SessionUser, id: &str) -> Markup {
+pub(crate) fn import_form(caller: &SessionUser, id: &str) -> Html {
     card(caller, id, &FormState::default())
 }
 
-fn card(caller: &SessionUser, id: &str, form: &FormState) -> Markup {
+fn card(caller: &SessionUser, id: &str, form: &FormState) -> Html {
     html! {
         form.card method="post" action=(Tab::Data.path(id)) {
             (csrf_field(caller))

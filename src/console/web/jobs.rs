@@ -6,7 +6,7 @@
 //! - Only a job that has finished without warnings is green.
 
 use axum::response::{IntoResponse, Redirect, Response};
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use pontoon_console_provisioning::Error;
 use pontoon_console_service_admin::imports::{Import, Stage};
@@ -55,7 +55,7 @@ pub(crate) fn shows_activity(job: &Job, overview: &Overview, is_troubled: bool) 
 }
 
 /// Renders those of a service's `jobs` that belong on `tab`, newest first.
-pub(crate) fn list(caller: &SessionUser, overview: &Overview, jobs: &[Job], tab: Tab) -> Markup {
+pub(crate) fn list(caller: &SessionUser, overview: &Overview, jobs: &[Job], tab: Tab) -> Html {
     let list = JobList {
         caller,
         overview,
@@ -87,7 +87,7 @@ struct JobList<'a> {
 }
 
 impl JobList<'_> {
-    fn card(&self, job: &Job) -> Markup {
+    fn card(&self, job: &Job) -> Html {
         let (tone, state) = match job.state {
             JobState::Running => ("running", "in progress"),
             JobState::Finished => ("finished", "finished"),
@@ -121,7 +121,7 @@ impl JobList<'_> {
         }
     }
 
-    fn progress(&self, job: &Job) -> Markup {
+    fn progress(&self, job: &Job) -> Html {
         let resharding = self.caller.console().reshard_progress(self.id);
         let resharding = resharding.filter(|_| job.kind == JobKind::Resharding);
         html! {
@@ -170,7 +170,7 @@ impl JobList<'_> {
         format!("; the service holds {}", plural(keys, "key"))
     }
 
-    fn actions(&self, job: &Job) -> Markup {
+    fn actions(&self, job: &Job) -> Html {
         let import = self.import().filter(|_| job.kind == JobKind::Import);
         let stage = import.map(|import| import.stage);
 

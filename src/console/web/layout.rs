@@ -6,9 +6,9 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use axum::http::header;
-use axum::response::{Html, IntoResponse, Response};
+use axum::response::{IntoResponse, Response};
 use axum::routing::{MethodRouter, get};
-use maud::{DOCTYPE, Markup, html};
+use maud::{DOCTYPE, Html, html};
 
 use pontoon_console_controller::Console;
 use pontoon_console_provisioning::Error;
@@ -47,7 +47,7 @@ pub(crate) fn link(path: &str, parameters: &[(&str, &str)]) -> String {
 }
 
 /// Wraps `body` in the page frame.
-pub(crate) fn page(title: &str, caller: Option<&SessionUser>, body: &Markup) -> Html<String> {
+pub(crate) fn page(title: &str, caller: Option<&SessionUser>, body: &Html) -> Html {
     page_with_heading(title, caller, &html! {}, body)
 }
 
@@ -56,14 +56,14 @@ pub(crate) fn page(title: &str, caller: Option<&SessionUser>, body: &Markup) -> 
 pub(crate) fn page_with_heading(
     title: &str,
     caller: Option<&SessionUser>,
-    heading: &Markup,
-    body: &Markup,
-) -> Html<String> {
+    heading: &Html,
+    body: &Html,
+) -> Html {
     // Add the version to the style sheet and script URLs, so that browsers do not use cached files
     // from an earlier release.
     let version = [("v", env!("CARGO_PKG_VERSION"))];
 
-    let page = html! {
+    html! {
         (DOCTYPE)
         html lang="en" {
             head {
@@ -98,11 +98,10 @@ pub(crate) fn page_with_heading(
                 }
             }
         }
-    };
-    Html(page.into_string())
+    }
 }
 
-fn navigation(caller: &SessionUser) -> Markup {
+fn navigation(caller: &SessionUser) -> Html {
     let who = &caller.operations.who;
     let mut sections = vec![("/events", "Events"), ("/members", "Members")];
     if who.role == Role::Admin {
@@ -127,7 +126,7 @@ fn navigation(caller: &SessionUser) -> Markup {
     }
 }
 
-fn organization_list(caller: &SessionUser) -> Markup {
+fn organization_list(caller: &SessionUser) -> Html {
     html! {
         form.organizations method="post" action="/organization" {
             (csrf_field(caller))
@@ -149,7 +148,7 @@ pub(crate) const PAGE_ID_FIELD: &str = "page-id";
 
 /// Renders the hidden inputs that every POST form must include: the session's CSRF token, and the
 /// ID by which a repeated submission is recognized.
-pub(crate) fn csrf_field(caller: &SessionUser) -> Markup {
+pub(crate) fn csrf_field(caller: &SessionUser) -> Html {
     html! {
         input type="hidden" name="csrf" value=(caller.csrf);
         input type="hidden" name=(PAGE_ID_FIELD) value=(caller.page_id);
@@ -157,7 +156,7 @@ pub(crate) fn csrf_field(caller: &SessionUser) -> Markup {
 }
 
 /// Renders a notice that an action succeeded.
-pub(crate) fn success(message: &str) -> Markup {
+pub(crate) fn success(message: &str) -> Html {
     html! { p.notice.success role="status" { (message) } }
 }
 
@@ -166,7 +165,7 @@ pub(crate) struct OneTimeSecret(pub String, pub String);
 
 impl OneTimeSecret {
     /// Renders the notice that displays the secret.
-    pub(crate) fn card(&self) -> Markup {
+    pub(crate) fn card(&self) -> Html {
         let OneTimeSecret(description, secret) = self;
         html! {
             div.notice.success role="status" {
@@ -178,7 +177,7 @@ impl OneTimeSecret {
 }
 
 /// Renders a button that copies `text`. Screen readers announce it as "Copy `what`".
-pub(crate) fn copy_button(text: &str, what: &str) -> Markup {
+pub(crate) fn copy_button(text: &str, what: &str) -> Html {
     html! {
         button.plain.small.copy type="button" data-copy=(text) aria-label={ "Copy " (what) } {
             "Copy"
@@ -188,7 +187,7 @@ pub(crate) fn copy_button(text: &str, what: &str) -> Markup {
 
 /// Renders a table that scrolls within its card if it is too wide. The wrapper is focusable, so
 /// that it can be scrolled with the keyboard.
-pub(crate) fn table(label: &str, content: &Markup) -> Markup {
+pub(crate) fn table(label: &str, content: &Html) -> Html {
     html! { div.table role="group" aria-label=(label) tabindex="0" { table { (content) } } }
 }
 
@@ -227,7 +226,7 @@ pub(crate) fn error_page(
     caller: Option<&SessionUser>,
     message: &str,
     back: &str,
-) -> Html<String> {
+) -> Html {
     let body = html! {
         div.card.empty {
             h1 { (title) }
@@ -246,7 +245,7 @@ pub(crate) fn log_failure(error: &Error) {
 }
 
 /// Renders a service's health as a colored badge.
-pub(crate) fn badge(health: Health, firing_alerts: usize) -> Markup {
+pub(crate) fn badge(health: Health, firing_alerts: usize) -> Html {
     let tone = match health {
         Health::Running if firing_alerts > 0 => "warn",
         Health::Running => "good",
@@ -273,7 +272,7 @@ pub(crate) fn stamp(ms: i64) -> String {
 }
 
 /// Renders unix milliseconds as a `time` element.
-pub(crate) fn time(ms: i64) -> Markup {
+pub(crate) fn time(ms: i64) -> Html {
     let stamp = stamp(ms);
     html! { time datetime=(stamp) { (stamp.replace('Z', " UTC")) } }
 }

@@ -15,7 +15,7 @@ use std::sync::Arc;
 use axum::response::Response;
 use axum::routing::get;
 use axum::{Json, Router, extract};
-use maud::{Markup, PreEscaped, html};
+use maud::{Html, html};
 use serde::Deserialize;
 use utoipa::IntoParams;
 use utoipa_axum::router::OpenApiRouter;
@@ -298,7 +298,7 @@ fn render(caller: &SessionUser, id: &str, period: &Period) -> Result<Response, E
     tab_page(caller, id, Tab::Metrics, &content)
 }
 
-fn body(id: &str, scope: Scope, metrics: &Metrics) -> Result<Markup, Error> {
+fn body(id: &str, scope: Scope, metrics: &Metrics) -> Result<Html, Error> {
     let has_samples = metrics
         .values(Metric::Operations)
         .iter()
@@ -352,7 +352,7 @@ fn latest(metrics: &Metrics) -> usize {
     operations.len().saturating_sub(1 + usize::from(is_pending))
 }
 
-fn figure(chart: &Chart, metrics: &Metrics) -> anyhow::Result<Markup> {
+fn figure(chart: &Chart, metrics: &Metrics) -> anyhow::Result<Html> {
     let plot = plot::draw(metrics, chart.lines.iter().map(|(metric, _)| *metric))?;
     let latest = latest(metrics);
     let texts = |metric: Metric| -> Vec<String> {
@@ -379,7 +379,7 @@ fn figure(chart: &Chart, metrics: &Metrics) -> anyhow::Result<Markup> {
             div.plot role="slider" tabindex="0" aria-label={ (chart.title) " over time" }
                 aria-valuemin="0" aria-valuemax=(metrics.range.points() - 1) aria-valuenow=(latest)
                 data-latest=(latest) data-left=(plot.left) data-right=(plot.right) {
-                div aria-hidden="true" { (PreEscaped(&plot.svg)) }
+                div aria-hidden="true" { (Html::from_already_escaped(plot.svg.clone())) }
                 div.cursor hidden {}
             }
             p.hint { (chart.hint) }
@@ -387,7 +387,7 @@ fn figure(chart: &Chart, metrics: &Metrics) -> anyhow::Result<Markup> {
     })
 }
 
-fn primary_changes(metrics: &Metrics) -> Markup {
+fn primary_changes(metrics: &Metrics) -> Html {
     html! {
         section.card {
             h3 { "Failovers and switchovers" }

@@ -4,7 +4,7 @@
 //! Invariant: a service that runs as local processes is never shown with a price, or as being in a
 //! cloud. Its cloud and region appear only as a label.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use pontoon_console_controller::Console;
 use pontoon_console_provisioning::catalog::{Cloud, Plan, Region, Runtime};
@@ -128,7 +128,7 @@ impl<'a> Picker<'a> {
         }
     }
 
-    pub(crate) fn render(&self, form: &FormState) -> Markup {
+    pub(crate) fn render(&self, form: &FormState) -> Html {
         let catalog = self.console.catalog();
         let tiers = catalog.tiers();
         let wanted = [form.value("plan", ""), self.current.unwrap_or_default()];
@@ -156,7 +156,7 @@ impl<'a> Picker<'a> {
         }
     }
 
-    fn size(&self, plan: &Plan, is_chosen: bool, is_at_fault: bool) -> Markup {
+    fn size(&self, plan: &Plan, is_chosen: bool, is_at_fault: bool) -> Html {
         let cpus = plan.cpu_percent as f64 / 100.0;
         html! {
             label.size {
@@ -180,7 +180,7 @@ impl<'a> Picker<'a> {
     }
 
     /// Renders the price of a plan in each region, or a note that the plan is not available there.
-    fn offers(&self, plan: &Plan) -> Markup {
+    fn offers(&self, plan: &Plan) -> Html {
         html! {
             // `check_size` measures the host, so call it once for each run of consecutive regions
             // with the same runtime.
@@ -206,7 +206,7 @@ impl<'a> Picker<'a> {
 }
 
 /// Renders a tier's card. `sizes` are the tier's plans, smallest first.
-fn tier(sizes: &[&Plan], is_chosen: bool) -> Markup {
+fn tier(sizes: &[&Plan], is_chosen: bool) -> Html {
     let smallest = sizes[0];
     let largest = sizes[sizes.len() - 1];
     let least = smallest.max_connections();

@@ -2,7 +2,7 @@
 
 use axum::extract::Query;
 use axum::response::IntoResponse;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use pontoon_console_controller::Console;
 use pontoon_console_provisioning::Error;
@@ -50,7 +50,7 @@ pub(crate) fn live_parts(caller: &SessionUser, query: &Fields) -> Result<[Part; 
 }
 
 /// Renders one page of the services that match the search, sorted by name.
-fn services(console: &Console, mut all: Vec<Overview>, query: &Fields) -> Markup {
+fn services(console: &Console, mut all: Vec<Overview>, query: &Fields) -> Html {
     if all.is_empty() {
         return html! {
             div.card.empty {
@@ -106,7 +106,7 @@ fn services(console: &Console, mut all: Vec<Overview>, query: &Fields) -> Markup
     }
 }
 
-fn row(console: &Console, overview: &Overview) -> Markup {
+fn row(console: &Console, overview: &Overview) -> Html {
     let service = &overview.service;
     let shards = console.shards(&service.id);
     let primaries = shards::primaries(console, overview, &shards);

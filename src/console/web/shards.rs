@@ -1,7 +1,7 @@
 //! Shows the shards of a service: a table on its overview, and links on the tabs that show one
 //! shard at a time.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use pontoon_config as config;
 use pontoon_console_controller::Console;
@@ -54,7 +54,7 @@ pub(crate) fn total(sizes: impl Iterator<Item = (u64, u64)>) -> String {
     format!("{} of {}", bytes(used), bytes(limit))
 }
 
-pub(crate) fn progress_bar(progress: ReshardProgress) -> Markup {
+pub(crate) fn progress_bar(progress: ReshardProgress) -> Html {
     html! {
         p.resharding {
             progress max="100" value=(progress.percent) aria-label="Resharding" {}
@@ -64,7 +64,7 @@ pub(crate) fn progress_bar(progress: ReshardProgress) -> Markup {
 }
 
 /// Renders the table of a service's shards, if it has any.
-pub(crate) fn card(service: &Service, shards: &[ShardStatus]) -> Markup {
+pub(crate) fn card(service: &Service, shards: &[ShardStatus]) -> Html {
     let rows = html! {
         thead {
             tr {
@@ -81,7 +81,7 @@ pub(crate) fn card(service: &Service, shards: &[ShardStatus]) -> Markup {
     }
 }
 
-fn row(service: &Service, shard: &ShardStatus) -> Markup {
+fn row(service: &Service, shard: &ShardStatus) -> Html {
     let primary = shard.primary();
     let is_shown = shard.id == service.id;
 
@@ -115,7 +115,7 @@ fn row(service: &Service, shard: &ShardStatus) -> Markup {
 }
 
 /// Renders the links from the `tab` of the shard `id` to those of all shards in `ids`.
-pub(crate) fn picker(id: &str, ids: &[String], tab: Tab) -> Markup {
+pub(crate) fn picker(id: &str, ids: &[String], tab: Tab) -> Html {
     html! {
         @if ids.len() > 1 {
             nav.tabs aria-label="Shard" {

@@ -5,9 +5,9 @@ use std::sync::Arc;
 
 use axum::extract::{Extension, Form, State};
 use axum::http::{HeaderMap, StatusCode};
-use axum::response::{Html, IntoResponse, Redirect, Response};
+use axum::response::{IntoResponse, Redirect, Response};
 use axum_extra::extract::CookieJar;
-use maud::html;
+use maud::{Html, html};
 use serde::Deserialize;
 
 use pontoon_console_controller::Console;
@@ -53,12 +53,7 @@ fn form_response(
     (status, cookies, page).into_response()
 }
 
-fn form(
-    sso: Option<&SingleSignOn>,
-    token: &str,
-    name: &str,
-    problem: Option<&str>,
-) -> Html<String> {
+fn form(sso: Option<&SingleSignOn>, token: &str, name: &str, problem: Option<&str>) -> Html {
     let expects_password = sso.is_none() || problem.is_some();
     let body = html! {
         form.card.narrow method="post" action="/sign-in" {

@@ -1,7 +1,7 @@
 //! The header and tab bar that all pages of a service share.
 
 use axum::response::{IntoResponse, Response};
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use pontoon_console_controller::shards::STALLED;
 use pontoon_console_provisioning::Error;
@@ -84,7 +84,7 @@ pub(crate) fn tab_page(
     caller: &SessionUser,
     id: &str,
     tab: Tab,
-    body: &Markup,
+    body: &Html,
 ) -> Result<Response, Error> {
     Ok(framed(
         caller,
@@ -105,7 +105,7 @@ pub(crate) fn tab_error(caller: &SessionUser, id: &str, tab: Tab, error: &Error)
 }
 
 /// Renders an error in place of a card's content.
-pub(crate) fn unavailable(error: &Error) -> Markup {
+pub(crate) fn unavailable(error: &Error) -> Html {
     log_failure(error);
     html! { p.empty role="alert" { (capitalized(&error.to_string())) } }
 }
@@ -116,7 +116,7 @@ pub(crate) fn framed(
     caller: &SessionUser,
     overview: &Overview,
     tab: Tab,
-    body: &Markup,
+    body: &Html,
     parts: &str,
 ) -> Response {
     let id = &overview.service.id;
@@ -150,7 +150,7 @@ pub(crate) fn framed(
 }
 
 /// Renders the service's header: its name, its status, and its jobs as `tab` shows them.
-pub(crate) fn header(caller: &SessionUser, overview: &Overview, tab: Tab) -> Markup {
+pub(crate) fn header(caller: &SessionUser, overview: &Overview, tab: Tab) -> Html {
     let console = caller.console();
     let service = &overview.service;
     let progress = console.reshard_progress(&service.id);

@@ -17,6 +17,7 @@ use std::time::Duration;
 
 use anyhow::{Context, anyhow, bail, ensure};
 use bollard::errors::Error;
+use bollard::query_parameters::InspectImageOptions;
 use bollard::{API_DEFAULT_VERSION, BollardRequest, Docker};
 use futures_util::future::join_all;
 use hyper_rustls::HttpsConnector;
@@ -159,7 +160,10 @@ impl DockerHosts {
 impl DockerHost {
     /// Checks that the host is reachable and has `image`.
     pub(crate) async fn check_image(&self, image: &str) -> anyhow::Result<()> {
-        let found = self.connect().await?.inspect_image(image).await;
+        let docker = self.connect().await?;
+        let found = docker
+            .inspect_image(image, None::<InspectImageOptions>)
+            .await;
         if let Err(Error::DockerResponseServerError {
             status_code: 404, ..
         }) = found

@@ -66,8 +66,8 @@ impl StoredLayer {
         ];
 
         let mut header = [0; LAYER_HEADER_LEN];
-        for (slot, word) in header.chunks_exact_mut(8).zip(words) {
-            slot.copy_from_slice(&word.to_le_bytes());
+        for (slot, word) in header.as_chunks_mut().0.iter_mut().zip(words) {
+            *slot = word.to_le_bytes();
         }
         header
     }

@@ -34,16 +34,15 @@ pub fn murmur64a(data: &[u8], seed: u64) -> u64 {
     const SHIFT: u32 = 47;
 
     let mut hash = seed ^ (data.len() as u64).wrapping_mul(FACTOR);
-    let mut words = data.chunks_exact(8);
-    for word in words.by_ref() {
-        let mut word = u64::from_le_bytes(word.try_into().expect("a chunk of eight bytes"));
+    let (words, tail) = data.as_chunks();
+    for word in words {
+        let mut word = u64::from_le_bytes(*word);
         word = word.wrapping_mul(FACTOR);
         word ^= word >> SHIFT;
         word = word.wrapping_mul(FACTOR);
         hash = (hash ^ word).wrapping_mul(FACTOR);
     }
 
-    let tail = words.remainder();
     if !tail.is_empty() {
         let mut word = [0; 8];
         word[..tail.len()].copy_from_slice(tail);

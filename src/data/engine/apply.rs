@@ -435,7 +435,7 @@ impl EngineState {
     ) -> Result<(), ApplyError> {
         let mut reader = Reader::new(mutations);
         let mut hints = Hints::default();
-        let mut group = SmallVec::<[Mutation<'_>; PREFETCH_LEN]>::new();
+        let mut group = SmallVec::<Mutation<'_>, PREFETCH_LEN>::new();
         let tracks_access =
             evict::ranks_by_use(self.settings.eviction.policy) || crate::tiering::is_active(self);
         let mut previous_key: Option<(u32, &[u8])> = None;

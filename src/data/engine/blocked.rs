@@ -122,7 +122,7 @@ impl EngineState {
             "a client is dequeued before it is served"
         );
         let started = Instant::now();
-        let args: SmallVec<[&[u8]; 8]> = waiter.args.iter().map(|a| &a[..]).collect();
+        let args: SmallVec<&[u8], 8> = waiter.args.iter().map(|a| &a[..]).collect();
         let mut out = ReplyBuffer::new(waiter.proto).budgeted();
 
         // Check the user's current permissions, which may have changed during the wait.
@@ -298,7 +298,7 @@ impl EngineState {
 
 /// Whether a blocked command has such a key, which may also be its destination.
 fn names_key(waiter: &Waiter, is_wanted: impl Fn(&[u8]) -> bool) -> bool {
-    let args: SmallVec<[&[u8]; 8]> = waiter.args.iter().map(|arg| &arg[..]).collect();
+    let args: SmallVec<&[u8], 8> = waiter.args.iter().map(|arg| &arg[..]).collect();
     let keys = table::keys(waiter.command.spec(), &args);
     keys.iter().any(|key| is_wanted(args[key.at]))
 }

@@ -11,7 +11,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use tikv_jemalloc_ctl::{Access, AsName, epoch, stats};
+use tikv_jemalloc_ctl::{epoch, stats};
 
 use pontoon_common::memory;
 use pontoon_keyspace::DefragPass;
@@ -52,7 +52,9 @@ pub fn total_ms() -> u64 {
 fn watch(engine: &Weak<Engine>) -> tikv_jemalloc_ctl::Result<()> {
     // Disable jemalloc's thread cache: it would hand back each block that was just freed, so values
     // would not move to fuller pages.
-    b"thread.tcache.enabled\0"[..].name().write(false)?;
+    // SAFETY: this is the start of the thread, not a destructor or a callback of the allocator.
+    #[allow(unsafe_code)]
+    unsafe { tikv_jemalloc_ctl::thread::tcache_enabled::write(false) }?;
 
     // Bytes of unused space that an earlier pass could not reclaim. They must not trigger another
     // pass.

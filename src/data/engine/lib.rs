@@ -524,10 +524,10 @@ impl Drop for Guard<'_> {
         self.engine.publish_role(state);
         let wakes_proposer = self.engine.publish_batch(state);
         let wakers = std::mem::take(&mut state.wake);
-        let cause = state.lock_times.record(self.locked_at.elapsed());
+        let hands_over = state.lock_times.record(self.locked_at.elapsed());
 
         // Unlock first, because the woken tasks need the lock.
-        if cause.is_sliced() {
+        if hands_over {
             RwLockWriteGuard::unlock_fair(guard);
         } else {
             drop(guard);

@@ -7,6 +7,10 @@ use std::time::Duration;
 
 use crate::EngineState;
 
+/// How long the lock is held, in total, before it is handed to a waiting thread. After an ordinary
+/// unlock, a busy thread can take the lock again before the waiting one has woken up.
+const HANDOVER_INTERVAL: Duration = Duration::from_micros(500);
+
 /// The upper bounds of the buckets in [`Holds::buckets`].
 pub const BOUNDS: [Duration; 5] = [
     Duration::from_micros(100),
@@ -59,7 +63,7 @@ const NAMES: [&str; Cause::Other as usize + 1] = [
 impl Cause {
     /// Whether this is one slice of longer work, whose next slice would take the lock again before
     /// a waiting thread has woken up.
-    pub(crate) fn is_sliced(self) -> bool {
+    fn is_sliced(self) -> bool {
         matches!(
             self,
             Cause::Expiry
@@ -99,15 +103,22 @@ pub(crate) struct LockTimes {
     /// The cause of the current hold, once it has been named.
     current: Option<Cause>,
     by_cause: [Holds; NAMES.len()],
+    held_since_handover: Duration,
 }
 
 impl LockTimes {
-    /// Counts the hold that is ending, and returns its cause.
+    /// Counts the hold that is ending, and returns whether a waiting thread must get the lock next.
     #[inline]
-    pub(crate) fn record(&mut self, held: Duration) -> Cause {
+    pub(crate) fn record(&mut self, held: Duration) -> bool {
         let cause = self.current.take().unwrap_or(Cause::Other);
         self.by_cause[cause as usize].record(held);
-        cause
+
+        self.held_since_handover += held;
+        let hands_over = cause.is_sliced() || self.held_since_handover >= HANDOVER_INTERVAL;
+        if hands_over {
+            self.held_since_handover = Duration::ZERO;
+        }
+        hands_over
     }
 
     pub(crate) fn add_shared(&mut self, shared: &Holds) {
@@ -139,6 +150,16 @@ pub fn by_cause(state: &EngineState) -> Vec<(&'static str, Holds)> {
 mod tests {
     use super::*;
     use crate::command::acl::Users;
+
+    #[test]
+    fn the_lock_is_handed_over_after_a_slice_and_at_intervals() {
+        let mut times = LockTimes::default();
+        let handovers = [(); 4].map(|()| times.record(HANDOVER_INTERVAL / 2));
+        assert_eq!(handovers, [false, true, false, true]);
+
+        times.current = Some(Cause::Expiry);
+        assert!(times.record(Duration::ZERO));
+    }
 
     #[test]
     fn a_hold_counts_for_its_first_cause() {

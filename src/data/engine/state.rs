@@ -14,7 +14,6 @@ use std::sync::Arc;
 use std::task::Waker;
 
 use bytes::Bytes;
-use rand::SeedableRng;
 use rand::rngs::SmallRng;
 
 use pontoon_common::clock::Clock;
@@ -174,7 +173,7 @@ impl EngineState {
             settings,
             users: Users::default(),
             stats: Stats::default(),
-            rng: SmallRng::from_os_rng(),
+            rng: rand::make_rng(),
             role: Role::Loading,
             sequence: Sequence::default(),
             applied: (0, 0),

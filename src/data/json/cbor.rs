@@ -236,7 +236,7 @@ impl<'a> Decoder<'a> {
 #[cfg(test)]
 mod tests {
     use rand::rngs::StdRng;
-    use rand::{Rng, SeedableRng};
+    use rand::{RngExt, SeedableRng};
 
     use super::*;
     use crate::limits::{DEPTH_MAX, ENCODED_LEN_MAX};

@@ -10,9 +10,9 @@ const WRITE_OVERHEAD: usize = 48;
 #[derive(Default)]
 pub(crate) struct Patch {
     /// The offset and length of each range.
-    ranges: SmallVec<[(usize, usize); 4]>,
+    ranges: SmallVec<(usize, usize), 4>,
     /// The new contents of the ranges, one after another.
-    bytes: SmallVec<[u8; 64]>,
+    bytes: SmallVec<u8, 64>,
 }
 
 impl Patch {
@@ -31,7 +31,7 @@ impl Patch {
             Some((start, len)) if *start + *len == offset => *len += bytes.len(),
             _ => self.ranges.push((offset, bytes.len())),
         }
-        self.bytes.extend_from_slice(bytes);
+        self.bytes.extend_from_slice_copy(bytes);
     }
 
     /// Writes the part of `bytes` that differs from what `document` has at `offset`.

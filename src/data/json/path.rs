@@ -22,8 +22,8 @@ pub struct Path {
     segments: Segments,
 }
 
-type Segments = SmallVec<[Segment; 4]>;
-type Name = SmallVec<[u8; 32]>;
+type Segments = SmallVec<Segment, 4>;
+type Name = SmallVec<u8, 32>;
 
 #[derive(Debug, Clone)]
 struct Segment {

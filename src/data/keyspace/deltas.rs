@@ -37,7 +37,7 @@ const REWRITTEN_LEN_MAX: usize = 2048;
 /// repeat the name.
 const KEY_LEN_MAX: usize = 512;
 
-type RowKey = SmallVec<[u8; 64]>;
+type RowKey = SmallVec<u8, 64>;
 
 /// A bit set of the delta rows that exist for one key, by row index.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -297,20 +297,20 @@ pub(crate) fn row_keys(slot: u32, key: &[u8], rows: RowSet) -> impl Iterator<Ite
 }
 
 fn slot_prefix(slot: u32) -> RowKey {
-    let mut row = RowKey::from_slice(&[DELTA]);
-    row.extend_from_slice(&slot.to_be_bytes());
+    let mut row = RowKey::from([DELTA]);
+    row.extend_from_slice_copy(&slot.to_be_bytes());
     row
 }
 
 fn row_key(slot: u32, key: &[u8], index: usize) -> RowKey {
     let mut row = slot_prefix(slot);
     for part in key.split_inclusive(|byte| *byte == 0) {
-        row.extend_from_slice(part);
+        row.extend_from_slice_copy(part);
         if part.ends_with(&[0]) {
             row.push(0xff);
         }
     }
-    row.extend_from_slice(&[0, 0, index as u8]);
+    row.extend_from_slice_copy(&[0, 0, index as u8]);
     row
 }
 

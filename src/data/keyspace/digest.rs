@@ -266,15 +266,15 @@ impl Keyspace {
     }
 
     fn digest_with(&self, system: u128) -> u128 {
-        let mut buf = smallvec::SmallVec::<[u8; 320]>::new();
+        let mut buf = smallvec::SmallVec::<u8, 320>::new();
         for (i, db) in self.dbs.iter().enumerate() {
             if db.digest != 0 {
-                buf.extend_from_slice(&(i as u32).to_le_bytes());
-                buf.extend_from_slice(&db.digest.to_le_bytes());
+                buf.extend_from_slice_copy(&(i as u32).to_le_bytes());
+                buf.extend_from_slice_copy(&db.digest.to_le_bytes());
             }
         }
         if system != 0 {
-            buf.extend_from_slice(&system.to_le_bytes());
+            buf.extend_from_slice_copy(&system.to_le_bytes());
         }
         if buf.is_empty() { 0 } else { xxh3_128(&buf) }
     }

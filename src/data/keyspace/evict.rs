@@ -17,7 +17,7 @@ mod miniature;
 mod s3fifo;
 mod usage;
 
-use rand::Rng;
+use rand::RngExt;
 
 use self::s3fifo::S3Fifo;
 use super::Keyspace;
@@ -178,7 +178,7 @@ pub fn lru_clock(now_ms: u64) -> u32 {
 }
 
 /// Updates a key's LRU time or LFU counter, stored in `access`, for an access at `now_ms`.
-fn touch(access: &mut u32, now_ms: u64, settings: &Settings, rng: &mut impl Rng) {
+fn touch(access: &mut u32, now_ms: u64, settings: &Settings, rng: &mut impl RngExt) {
     if !settings.policy.is_lfu() {
         if !settings.policy.is_lrm() {
             *access = lru_clock(now_ms);
@@ -202,7 +202,7 @@ impl Keyspace {
         &mut self,
         settings: &Settings,
         now_ms: u64,
-        rng: &mut impl Rng,
+        rng: &mut impl RngExt,
     ) -> Option<(u32, Vec<u8>)> {
         let ranking = self.usage.ranking(settings, now_ms);
         let victim = self.compact.victim(&ranking, &self.seed, rng)?;
@@ -220,7 +220,7 @@ impl Keyspace {
         &mut self,
         settings: &Settings,
         now_ms: u64,
-        rng: &mut impl Rng,
+        rng: &mut impl RngExt,
     ) -> Option<(u32, Vec<u8>)> {
         let policy = if settings.policy.volatile() {
             Policy::VolatileRandom

@@ -17,9 +17,9 @@ pub const GROUP_LEN: usize = 16;
 /// which the keys were passed to [`Hints::prefetch`].
 #[derive(Default)]
 pub struct Hints {
-    hashes: SmallVec<[u64; GROUP_LEN]>,
+    hashes: SmallVec<u64, GROUP_LEN>,
     /// The likely slot of each key. Empty if the database is not allocated.
-    slots: SmallVec<[Option<Handle>; GROUP_LEN]>,
+    slots: SmallVec<Option<Handle>, GROUP_LEN>,
     /// The seed with which [`Hints::hash`] has hashed the next group.
     hashed_with: Option<Seed>,
     db: u32,
@@ -49,7 +49,7 @@ impl Hint {
 /// Prefetches keys that a command is about to look up one by one.
 pub fn prefetch_all(keyspace: &Keyspace, db: u32, keys: &[&[u8]]) {
     let hashes = keys.iter().map(|key| keyspace.seed.hash(key));
-    keyspace.fetch(db, &hashes.collect::<SmallVec<[u64; GROUP_LEN]>>());
+    keyspace.fetch(db, &hashes.collect::<SmallVec<u64, GROUP_LEN>>());
 }
 
 impl Hints {

@@ -2,7 +2,7 @@
 
 use std::ops::ControlFlow;
 
-use rand::RngCore;
+use rand::Rng;
 
 use pontoon_module::ValueType;
 use pontoon_resp::number::parse_u64;
@@ -369,7 +369,7 @@ impl Keyspace {
         table.scan_while(&self.seed, cursor, |handle| visit(self.key_at(db, handle)))
     }
 
-    pub fn random_key(&self, db: u32, rng: &mut impl RngCore) -> Option<KeyRef<'_>> {
+    pub fn random_key(&self, db: u32, rng: &mut impl Rng) -> Option<KeyRef<'_>> {
         Some(self.key_at(db, self.compact.table(db)?.random(rng)?))
     }
 

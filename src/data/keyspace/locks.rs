@@ -38,7 +38,7 @@ const MASKED_KEYS_MAX: usize = 16 * 1024;
 const PREFIX_MARK: &[u8] = b"\0\xffprefix\xff\0";
 
 /// A transaction copies each of its keys many times, so a short one needs no allocation.
-type Name = SmallVec<[u8; 24]>;
+type Name = SmallVec<u8, 24>;
 
 /// The name of the lock on all keys that start with `prefix`.
 pub fn prefix_lock(prefix: &[u8]) -> Vec<u8> {
@@ -68,7 +68,7 @@ impl KeySet {
             *known = mode.max(*known);
         } else {
             self.bytes += key.len() + ENTRY_OVERHEAD;
-            self.modes.insert(Name::from_slice(key), mode);
+            self.modes.insert(Name::from(key), mode);
         }
     }
 
@@ -308,7 +308,7 @@ impl Locks {
 
     fn update(&mut self, key: &[u8], change: impl FnOnce(&mut Holders)) {
         let bytes = key.len() + ENTRY_OVERHEAD;
-        let mut entry = match self.keys.entry(Name::from_slice(key)) {
+        let mut entry = match self.keys.entry(Name::from(key)) {
             Entry::Occupied(entry) => entry,
             Entry::Vacant(entry) => {
                 self.bytes += bytes;

@@ -265,15 +265,15 @@ impl<'a> KeyDigest<'a> {
 
     /// Returns the key's digest. It must hash the same bytes as [`digest::key`].
     fn finish(mut self) -> u128 {
-        let mut bytes = smallvec::SmallVec::<[u8; 512]>::new();
-        bytes.extend_from_slice(&(self.name.len() as u32).to_le_bytes());
-        bytes.extend_from_slice(self.name);
-        bytes.extend_from_slice(&self.expire_at.to_le_bytes());
+        let mut bytes = smallvec::SmallVec::<u8, 512>::new();
+        bytes.extend_from_slice_copy(&(self.name.len() as u32).to_le_bytes());
+        bytes.extend_from_slice_copy(self.name);
+        bytes.extend_from_slice_copy(&self.expire_at.to_le_bytes());
 
         match self.kind {
             Kind::Str(string) | Kind::Module(string) => {
                 bytes.push(self.type_number);
-                bytes.extend_from_slice(string);
+                bytes.extend_from_slice_copy(string);
                 return xxh3_128(&bytes);
             }
             Kind::Long { len, .. } | Kind::LongModule { len, .. } => {
@@ -288,14 +288,14 @@ impl<'a> KeyDigest<'a> {
             Kind::Stream(_) => {
                 let header = self.stream;
                 for number in [header.last, header.max_deleted, header.added.into()] {
-                    bytes.extend_from_slice(&number.to_le_bytes());
+                    bytes.extend_from_slice_copy(&number.to_le_bytes());
                 }
             }
         }
 
         bytes.push(self.type_number);
-        bytes.extend_from_slice(&self.sum.to_le_bytes());
-        bytes.extend_from_slice(&self.len.to_le_bytes());
+        bytes.extend_from_slice_copy(&self.sum.to_le_bytes());
+        bytes.extend_from_slice_copy(&self.len.to_le_bytes());
         xxh3_128(&bytes)
     }
 }

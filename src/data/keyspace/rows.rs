@@ -155,11 +155,11 @@ fn list_position(element: [u8; 8]) -> i64 {
 
 /// Returns the row key of a list element. The label's fractional part (its low 64 bits) is omitted
 /// if it is 0.
-fn labelled_row(generation: u64, label: Label) -> SmallVec<[u8; 32]> {
+fn labelled_row(generation: u64, label: Label) -> SmallVec<u8, 32> {
     let mut row = [ELEMENT; 32];
     row[1..9].copy_from_slice(&generation.to_be_bytes());
     row[9..25].copy_from_slice(&(label ^ Label::MIN).to_be_bytes());
-    SmallVec::from_buf_and_len(row, if label as u64 == 0 { 17 } else { 25 })
+    SmallVec::inline_with_length(row, if label as u64 == 0 { 17 } else { 25 })
 }
 
 /// Decodes a list element's label from its row name. Returns `None` if the name is malformed.
@@ -380,9 +380,9 @@ pub(crate) fn put_element(generation: u64, element: &[u8], value: &[u8], rows: &
 }
 
 pub(crate) fn delete_element(generation: u64, element: &[u8], rows: &mut WriteBatch) {
-    let mut row = SmallVec::<[u8; 128]>::from_slice(&[ELEMENT]);
-    row.extend_from_slice(&generation.to_be_bytes());
-    row.extend_from_slice(element);
+    let mut row = SmallVec::<u8, 128>::from([ELEMENT]);
+    row.extend_from_slice_copy(&generation.to_be_bytes());
+    row.extend_from_slice_copy(element);
     rows.delete(&row);
 }
 

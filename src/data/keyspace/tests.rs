@@ -2,7 +2,7 @@
 //! restores everything, and a standby and a load from rows produce the same data.
 
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use super::load::Recorded;
 use super::*;

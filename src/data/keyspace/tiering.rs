@@ -26,7 +26,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
-use rand::Rng;
+use rand::RngExt;
 
 use pontoon_common::fault_injection;
 
@@ -174,7 +174,7 @@ pub fn take_blocking_reads(keyspace: &mut Keyspace) -> (u64, Duration) {
 pub fn cool_idlest(
     keyspace: &mut Keyspace,
     (settings, now_ms): (&evict::Settings, u64),
-    rng: &mut impl Rng,
+    rng: &mut impl RngExt,
     garbage: &mut Garbage,
 ) -> bool {
     let mut candidates = std::mem::take(&mut keyspace.tiering.candidates);
@@ -232,7 +232,7 @@ pub fn find_hot(
     cursor: &mut ColdCursor,
     (settings, now_ms): (&evict::Settings, u64),
     has_room: bool,
-    rng: &mut impl Rng,
+    rng: &mut impl RngExt,
     mut take: impl FnMut(ColdKey) -> bool,
 ) {
     let ranking = keyspace.usage.ranking(settings, now_ms);

@@ -146,17 +146,19 @@ fn with_command<T>(
         return Err(CallError::NoArguments);
     }
 
-    let mut digits = SmallVec::<[u8; 128]>::new();
-    let mut numbers = SmallVec::<[_; 8]>::new();
-    let mut args = SmallVec::<[&[u8]; 16]>::with_capacity(lua.count());
+    let mut digits = SmallVec::<u8, 128>::new();
+    let mut numbers = SmallVec::<_, 8>::new();
+    let mut args = SmallVec::<&[u8], 16>::with_capacity(lua.count());
     for at in 0..lua.count() {
         match lua.argument(at) {
             Value::String(text) => args.push(text),
             Value::Number(n) => {
                 let from = digits.len();
                 match integer(n).filter(|n| n.unsigned_abs() <= PLAIN_INTEGER_MAX) {
-                    Some(n) => digits.extend_from_slice(itoa::Buffer::new().format(n).as_bytes()),
-                    None => digits.extend_from_slice(format_double(n).as_str().as_bytes()),
+                    Some(n) => {
+                        digits.extend_from_slice_copy(itoa::Buffer::new().format(n).as_bytes())
+                    }
+                    None => digits.extend_from_slice_copy(format_double(n).as_str().as_bytes()),
                 }
                 numbers.push((at, from, digits.len()));
                 args.push(&[]);

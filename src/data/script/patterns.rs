@@ -36,7 +36,7 @@ pub(crate) struct Matcher<'a> {
     lua: &'a Lua,
     text: &'a [u8],
     pattern: &'a [u8],
-    captures: SmallVec<[Capture; 4]>,
+    captures: SmallVec<Capture, 4>,
     depth: usize,
     steps: usize,
 }

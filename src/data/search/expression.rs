@@ -107,7 +107,7 @@ fn call(
         )),
         (Body::Calendar(function), argument) => Ok(time::calendar(&evaluate(argument)?, function)),
         (Body::General(function), _) => {
-            let values: SmallVec<[Value; 4]> =
+            let values: SmallVec<Value, 4> =
                 arguments.iter().map(evaluate).collect::<Result<_, _>>()?;
             function(&Call {
                 name,

@@ -58,7 +58,7 @@ pub(crate) struct Index {
 /// The values of a document, before they are indexed.
 struct Extract<'a> {
     /// The values of each field of the schema.
-    inputs: SmallVec<[Option<Input<'a>>; 4]>,
+    inputs: SmallVec<Option<Input<'a>>, 4>,
     language: Language,
     score: Option<f64>,
     expire_at: u64,

@@ -7,7 +7,7 @@
 use std::collections::BTreeSet;
 
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use roaring::RoaringBitmap;
 
 use crate::limits::LEVEL_MAX;

@@ -242,8 +242,12 @@ pub fn may_replace(stored: Option<SavedRules>, new: &SavedRules) -> bool {
 
 /// Reads a reply that alternates between names and values.
 fn entries_in(reply: &Value) -> Option<Entries> {
-    let pair = |two: &[Value]| Some((two[0].as_bytes()?.to_vec(), two[1].as_bytes()?.to_vec()));
-    reply.as_slice()?.chunks_exact(2).map(pair).collect()
+    let (pairs, _) = reply.as_slice()?.as_chunks::<2>();
+    let text = |value: &Value| value.as_bytes().map(Vec::from);
+    let entries = pairs
+        .iter()
+        .map(|[name, value]| text(name).zip(text(value)));
+    entries.collect()
 }
 
 fn listed(names: &[String], if_empty: &str) -> String {

@@ -285,7 +285,7 @@ fn child_that_writes_until_killed() {
         .unwrap();
     let mut durable = store.watch_durable();
 
-    for index in position.map_or(0, |at| at.index) + 1.. {
+    for index in position.map_or(0, |at| at.index) + 1..u64::MAX {
         submit(&store, index..=index);
         runtime.block_on(store.wait_for_room());
         if durable.has_changed().unwrap() {

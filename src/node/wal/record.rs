@@ -230,7 +230,7 @@ fn mask_word(mask: u32) -> [u8; 8] {
 fn pick_mask(at: u32, body: &[u8]) -> u32 {
     let fits = |mask: u32| {
         let word = mask_word(mask);
-        sectors(at, body).all(|part| part.chunks_exact(8).any(|w| w != word))
+        sectors(at, body).all(|part| part.as_chunks().0.iter().any(|w| *w != word))
     };
     (0..=u32::MAX)
         .find(|m| fits(*m))
@@ -244,9 +244,8 @@ pub fn apply_mask(stored: &mut [u8], mask: u32) {
         return;
     }
     let word = u64::from_le_bytes(mask_word(mask));
-    for chunk in stored.chunks_exact_mut(8) {
-        let masked = u64_at(chunk, 0) ^ word;
-        chunk.copy_from_slice(&masked.to_le_bytes());
+    for chunk in stored.as_chunks_mut().0 {
+        *chunk = (u64::from_le_bytes(*chunk) ^ word).to_le_bytes();
     }
 }
 

@@ -58,7 +58,7 @@ pub(crate) async fn run(args: &Args) -> anyhow::Result<ExitStatus> {
         anyhow::Ok(reply.into_inner())
     };
     let mut nodes = pontoon.status()?.nodes.into_iter();
-    let standby = nodes.find_map(|node| Some((node.id, node.pid?)).filter(|_| node.id != leader));
+    let standby = nodes.find_map(|node| (node.id != leader).then_some((node.id, node.pid?)));
     let (standby, pid) = standby.context("no standby is running")?;
     let term = status(leader).await?.term;
 

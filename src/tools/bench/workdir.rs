@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, bail};
-use rand::Rng;
+use rand::RngExt;
 use rustix::fs::{statfs, syncfs};
 
 use pontoon_term::Output;

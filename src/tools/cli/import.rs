@@ -168,7 +168,7 @@ pub(super) fn run(args: &Args) -> anyhow::Result<ExitStatus> {
         let output = args.output;
         signals::on_shutdown(move || {
             let changes = leftovers.lock();
-            failure::report(output, &interruption(&changes));
+            let _ = failure::report(output, &interruption(&changes));
             std::process::exit(1);
         })?;
     }

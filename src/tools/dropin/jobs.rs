@@ -327,7 +327,7 @@ impl Jobs {
 fn is_due(save_points: &str, seconds: u64, changes: u64) -> bool {
     let numbers = save_points.split_whitespace().flat_map(str::parse);
     let numbers: Vec<u64> = numbers.collect();
-    let mut points = numbers.chunks_exact(2);
+    let mut points = numbers.as_chunks::<2>().0.iter();
     changes > 0 && points.any(|point| seconds >= point[0] && changes >= point[1])
 }
 

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use anyhow::{bail, ensure};
-use rand::Rng;
+use rand::RngExt;
 
 use super::client::{Interrupted, request, text};
 use super::pushes::shard_of;

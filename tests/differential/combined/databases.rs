@@ -1,6 +1,6 @@
 //! The workload of several databases, in which the same names have different values.
 
-use rand::Rng;
+use rand::RngExt;
 
 use super::client::{Client, request, request_with, transaction};
 use super::worker::Worker;

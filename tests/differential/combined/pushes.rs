@@ -8,7 +8,7 @@ use std::sync::atomic::Ordering::SeqCst;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail, ensure};
-use rand::Rng;
+use rand::RngExt;
 
 use super::client::{Client, Interrupted, request, text, transaction};
 use super::service::{SHARDS_MAX, Service, tag_of};

@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 
 use anyhow::ensure;
-use rand::Rng;
+use rand::RngExt;
 
 use super::client::{Client, request, request_with, text, transaction};
 use super::service::{SHARDS_MAX, tag_of};

@@ -5,7 +5,7 @@
 //! can be repeated.
 
 use anyhow::ensure;
-use rand::Rng;
+use rand::RngExt;
 
 use super::client::{Client, request, text};
 use super::worker::Worker;
@@ -71,7 +71,8 @@ fn check_page(
          TIMEOUT 0"
     );
     let reply = client.call(&command)?;
-    let results = reply.items.get(1..).unwrap_or_default().chunks_exact(3);
+    let results = reply.items.get(1..).unwrap_or_default();
+    let results = results.as_chunks::<3>().0.iter();
 
     let keys: Vec<_> = results.clone().map(|result| text(&result[0])).collect();
     let expected = (offset..offset + PAGE_LEN).map(|number| format!("{index}:{number}"));

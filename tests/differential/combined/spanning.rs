@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use anyhow::ensure;
-use rand::Rng;
+use rand::RngExt;
 use rand::seq::IndexedRandom;
 
 use super::client::{Client, request, request_with, text};
@@ -48,7 +48,7 @@ pub(super) fn many_keys(worker: &mut Worker<'_>) -> anyhow::Result<()> {
                 pages.deleted.extend(keys);
             }
 
-            let mut keys: Vec<&String> = pages.stored.choose_multiple(&mut worker.rng, 6).collect();
+            let mut keys: Vec<&String> = pages.stored.sample(&mut worker.rng, 6).collect();
             keys.extend(pages.deleted.choose(&mut worker.rng));
             client.compare(&[request_with("MGET", &keys), request_with("EXISTS", &keys)])?;
             if worker.rng.random_ratio(1, 10) {

@@ -9,7 +9,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
 use openraft::rt::WatchReceiver as _;
-use rand::Rng;
+use rand::RngExt;
 use tonic::Request;
 
 use pontoon_proto::admin_server::Admin as _;

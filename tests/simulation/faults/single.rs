@@ -6,7 +6,7 @@ use std::ops::Range;
 use std::time::{Duration, Instant};
 
 use openraft::rt::WatchReceiver as _;
-use rand::Rng;
+use rand::RngExt;
 use tonic::Request;
 
 use pontoon_proto::admin_server::Admin as _;

@@ -6,7 +6,7 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
-use rand::Rng;
+use rand::RngExt;
 
 use pontoon_common::transfer::Meter;
 use pontoon_config as config;

@@ -52,8 +52,8 @@ pub(super) fn items(reply: Value) -> Vec<Value> {
 
 /// Returns the value of `name` in a reply that alternates names and values, or null.
 pub(crate) fn property<'a>(reply: &'a Value, name: &str) -> &'a Value {
-    let mut pairs = reply.as_slice().unwrap_or_default().chunks_exact(2);
-    let found = pairs.find(|pair| bytes(&pair[0]) == name.as_bytes());
+    let (pairs, _) = reply.as_slice().unwrap_or_default().as_chunks::<2>();
+    let found = pairs.iter().find(|pair| bytes(&pair[0]) == name.as_bytes());
     found.map_or(&Value::Null, |pair| &pair[1])
 }
 

@@ -266,7 +266,7 @@ impl Database {
 
         let mut keys = Vec::new();
         let mut lengths = Vec::new();
-        for (name, replies) in names.iter().zip(replies.chunks_exact(3)) {
+        for (name, replies) in names.iter().zip(replies.as_chunks::<3>().0) {
             let Some(kind) = DataType::of(bytes(&replies[0])) else {
                 continue;
             };

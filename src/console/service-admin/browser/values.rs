@@ -129,12 +129,15 @@ impl Element {
         Element::new(name, Some(Excerpt::of(bytes(value), 0, BROWSED_LEN)))
     }
 
-    /// Converts a sorted set's member and score. The score is reformatted as ZSCORE prints it,
+    /// Converts a sorted set's members and scores. A score is reformatted as ZSCORE prints it,
     /// because an edit checks its version against ZSCORE's reply, and ZSCAN can print more digits.
-    fn scored(pair: &[Value]) -> Element {
-        let score = parse_f64(bytes(&pair[1])).map(format_double);
-        let score = score.map(|score| Excerpt::of(score.as_str().as_bytes(), 0, BROWSED_LEN));
-        Element::new(bytes(&pair[0]), score)
+    fn scored(reply: &[Value]) -> Vec<Element> {
+        let elements = reply.as_chunks().0.iter().map(|[member, score]| {
+            let score = parse_f64(bytes(score)).map(format_double);
+            let score = score.map(|score| Excerpt::of(score.as_str().as_bytes(), 0, BROWSED_LEN));
+            Element::new(bytes(member), score)
+        });
+        elements.collect()
     }
 
     /// Converts a stream entry from XRANGE's reply. It includes only the field that `selection`
@@ -143,13 +146,13 @@ impl Element {
         let [id, pairs] = entry.as_slice()? else {
             return None;
         };
-        let pairs = pairs.as_slice()?.chunks_exact(2);
+        let pairs = pairs.as_slice()?.as_chunks::<2>().0.iter();
         let (first, count, offset, length) = match selection {
             Some(selected) => (selected.field, 1, selected.offset, selected.length),
             None => (0, BROWSED_MAX, 0, BROWSED_LEN),
         };
 
-        let field = |pair: &[Value]| {
+        let field = |pair: &[Value; 2]| {
             let (name, name_truncated) = Blob::name(bytes(&pair[0]));
             EntryField {
                 name,
@@ -361,7 +364,7 @@ impl Database {
                 let elements = if kind == DataType::Zset {
                     let words: [&[u8]; 5] = [b"ZRANGE", name, first, last, b"WITHSCORES"];
                     let found = items(self.ask(&words).await?);
-                    found.chunks_exact(2).map(Element::scored).collect()
+                    Element::scored(&found)
                 } else {
                     let found = items(self.ask(&[b"LRANGE", name, first, last]).await?);
                     let indexed = (start..).zip(&found);
@@ -386,7 +389,7 @@ impl Database {
 
                 let mut elements = match kind {
                     DataType::Set => found.iter().map(|m| Element::new(bytes(m), None)).collect(),
-                    DataType::Zset => found.chunks_exact(2).map(Element::scored).collect(),
+                    DataType::Zset => Element::scored(&found),
                     _ => self.hash_fields(name, &found).await?,
                 };
                 elements.sort_unstable_by(|a, b| a.name.0.cmp(&b.name.0));
@@ -400,7 +403,7 @@ impl Database {
         let names: Vec<_> = found.iter().step_by(2).map(bytes).collect();
         let expiries = self.field_expiries(key, &names).await?;
 
-        let pairs = found.chunks_exact(2).zip(expiries);
+        let pairs = found.as_chunks::<2>().0.iter().zip(expiries);
         let fields = pairs.map(|(pair, expiry)| Element {
             ttl_ms: expiry.ttl_ms(),
             ..Element::listed(bytes(&pair[0]), &pair[1])

@@ -5,7 +5,7 @@
 use std::collections::BTreeSet;
 
 use axum::response::Response;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use pontoon_common::input;
 use pontoon_console_provisioning::Error;
@@ -37,7 +37,7 @@ pub(super) fn path(id: &str, name: &str) -> String {
 }
 
 /// Describes the certificates and token rules of a user, for the list of users.
-pub(super) fn summary(logins: &ServiceLogins, name: &str) -> Markup {
+pub(super) fn summary(logins: &ServiceLogins, name: &str) -> Html {
     let is_valid = |c: &&Certificate| c.user == name && c.revoked_ms.is_none();
     let valid = logins.certificates.iter().filter(is_valid).count();
     html! {
@@ -53,14 +53,14 @@ pub(super) fn summary(logins: &ServiceLogins, name: &str) -> Markup {
     }
 }
 
-fn claims(rule: &TokenRule) -> Markup {
+fn claims(rule: &TokenRule) -> Html {
     html! {
         @for (name, value) in &rule.claims { div { code { (name) " = " (value.to_string()) } } }
     }
 }
 
 /// Renders the state of a rule's keys, for the table of rules.
-fn keys(logins: &ServiceLogins, rule: &TokenRule) -> Markup {
+fn keys(logins: &ServiceLogins, rule: &TokenRule) -> Html {
     html! {
         @match logins.key_errors.status(rule) {
             KeyStatus::Fixed => { "In the rule" }
@@ -74,7 +74,7 @@ fn keys(logins: &ServiceLogins, rule: &TokenRule) -> Markup {
 }
 
 /// Explains why the keys of `rules` cannot be fetched, once for each issuer and cause.
-fn key_problems(logins: &ServiceLogins, rules: &[&TokenRule]) -> Markup {
+fn key_problems(logins: &ServiceLogins, rules: &[&TokenRule]) -> Html {
     let mut problems = BTreeSet::new();
     for rule in rules {
         if let KeyStatus::Failed(error) = logins.key_errors.status(rule) {
@@ -157,7 +157,7 @@ impl<'a> Page<'a> {
         Ok(state.respond(tab_page(caller, id, Tab::Users, &body)?))
     }
 
-    fn form(&self, content: &Markup) -> Markup {
+    fn form(&self, content: &Html) -> Html {
         html! {
             form method="post" action=(Tab::Users.path(self.id)) {
                 (csrf_field(self.caller))
@@ -168,14 +168,14 @@ impl<'a> Page<'a> {
     }
 
     /// Renders a button that applies `action` to the certificate or rule `target`.
-    fn row_button(&self, action: &str, target: &str, text: &str, label: &str) -> Markup {
+    fn row_button(&self, action: &str, target: &str, text: &str, label: &str) -> Html {
         self.form(&html! {
             input type="hidden" name="target" value=(target);
             button.plain.small.danger name="action" value=(action) aria-label=(label) { (text) }
         })
     }
 
-    fn certificates(&self, all: &[Certificate], may_change: bool) -> Markup {
+    fn certificates(&self, all: &[Certificate], may_change: bool) -> Html {
         let own: Vec<_> = all.iter().filter(|c| c.user == self.name).collect();
         if own.is_empty() {
             return html! { p { "This user has no certificates from the console." } };
@@ -210,7 +210,7 @@ impl<'a> Page<'a> {
         table("Client certificates", &rows)
     }
 
-    fn rules(&self, logins: &ServiceLogins, may_change: bool) -> Markup {
+    fn rules(&self, logins: &ServiceLogins, may_change: bool) -> Html {
         let own: Vec<_> = logins
             .token_rules
             .iter()
@@ -301,7 +301,7 @@ impl<'a> Page<'a> {
     }
 
     /// Renders the question before an action that locks clients out.
-    fn confirmation(&self, action: &str, target: &str) -> Option<Markup> {
+    fn confirmation(&self, action: &str, target: &str) -> Option<Html> {
         let (button, consequences) = match action {
             "revoke" => (
                 "Revoke certificate",
@@ -336,7 +336,7 @@ impl<'a> Page<'a> {
     }
 }
 
-fn new_certificate(new: &NewCertificate) -> Markup {
+fn new_certificate(new: &NewCertificate) -> Html {
     html! {
         section.card {
             h2 { "New certificate" }
@@ -360,7 +360,7 @@ fn new_certificate(new: &NewCertificate) -> Markup {
     }
 }
 
-fn issue_fields(form: &FormState) -> Markup {
+fn issue_fields(form: &FormState) -> Html {
     html! {
         div.fields {
             (form.input("days", "days", "Valid for (days)").value(DEFAULT_DAYS).required())
@@ -373,7 +373,7 @@ fn issue_fields(form: &FormState) -> Markup {
     }
 }
 
-fn rule_fields(form: &FormState) -> Markup {
+fn rule_fields(form: &FormState) -> Html {
     html! {
         (form.input("issuer", "issuer", "Issuer").placeholder("https://id.example.com").required()
             .hint("The claim iss of the tokens."))

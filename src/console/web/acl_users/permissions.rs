@@ -4,7 +4,7 @@
 //! cannot overwrite a change that its user has not seen.
 
 use axum::response::Response;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use pontoon_console_provisioning::Error;
 use pontoon_console_service_admin::users::access::Access;
@@ -29,7 +29,7 @@ pub(super) fn submitted(fields: &Fields) -> Access {
 }
 
 /// Describes what a user may do.
-pub(super) fn summary(user: &User) -> Markup {
+pub(super) fn summary(user: &User) -> Html {
     html! {
         @match Access::of(user) {
             Some(Access::Preset(preset)) => { div { (preset_label(preset)) } }
@@ -99,7 +99,7 @@ pub(super) async fn edit_page(
     };
 
     let path = Tab::Users.path(id);
-    let form = |action: &str, button: &str, content: Markup| {
+    let form = |action: &str, button: &str, content: Html| {
         let replace_id = format!("{action}-replace");
         html! {
             form.card method="post" action=(path) {
@@ -145,7 +145,7 @@ pub(super) async fn edit_page(
     Ok(state.respond(tab_page(caller, id, Tab::Users, &body)?))
 }
 
-fn list_fields(form: &FormState, permissions: &Permissions) -> Markup {
+fn list_fields(form: &FormState, permissions: &Permissions) -> Html {
     html! {
         @for list in List::ALL {
             (form.input(list.name(), list.name(), label(list))
@@ -186,7 +186,7 @@ fn hint(list: List) -> &'static str {
     }
 }
 
-pub(super) fn preset_field(form: &FormState, initial: Preset) -> Markup {
+pub(super) fn preset_field(form: &FormState, initial: Preset) -> Html {
     let presets = Preset::ALL.map(|preset| (preset.name(), preset_label(preset)));
     html! {
         (form.select("preset", "preset", "Permissions", presets)
@@ -195,7 +195,7 @@ pub(super) fn preset_field(form: &FormState, initial: Preset) -> Markup {
     }
 }
 
-pub(super) fn durability_field(form: &FormState) -> Markup {
+pub(super) fn durability_field(form: &FormState) -> Html {
     let modes = UserDurability::ALL.map(|mode| (mode.name(), durability_label(mode)));
     html! {
         (form.select("durability", "durability", "Durability", modes)
@@ -204,7 +204,7 @@ pub(super) fn durability_field(form: &FormState) -> Markup {
     }
 }
 
-pub(super) fn no_password_field(form: &FormState) -> Markup {
+pub(super) fn no_password_field(form: &FormState) -> Html {
     let label = "Sign in only with certificates and tokens";
     html! { (form.checkbox("without-password", "without_password", label)) }
 }

@@ -4,7 +4,7 @@
 
 use axum::extract::{Form, Path};
 use axum::response::{IntoResponse, Response};
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use pontoon_console_db::{DeliveryRecord, DeliveryStatus};
 use pontoon_console_provisioning::Error;
@@ -21,7 +21,7 @@ fn path(id: &str) -> String {
 }
 
 /// Renders the list of destinations and the form that adds one.
-pub(super) fn card(caller: &SessionUser, form: &FormState) -> Result<Markup, Error> {
+pub(super) fn card(caller: &SessionUser, form: &FormState) -> Result<Html, Error> {
     let destinations = caller.operations.destinations()?;
     let rows = html! {
         thead { tr { th { "Name" } th { "Host" } th.wide { "Format" } th { "Last delivery" } } }
@@ -152,7 +152,7 @@ fn render(caller: &SessionUser, id: &str, test_failure: Option<&str>) -> Result<
     Ok(page(&destination.name, Some(caller), &body).into_response())
 }
 
-fn history_rows(deliveries: &[DeliveryRecord]) -> Markup {
+fn history_rows(deliveries: &[DeliveryRecord]) -> Html {
     html! {
         thead { tr { th { "Event" } th { "Attempts" } th { "Status" } } }
         tbody {
@@ -172,7 +172,7 @@ fn history_rows(deliveries: &[DeliveryRecord]) -> Markup {
     }
 }
 
-fn badge(status: DeliveryStatus) -> Markup {
+fn badge(status: DeliveryStatus) -> Html {
     let label: &str = status.into();
     let tone = match status {
         DeliveryStatus::Pending => "warn",

@@ -5,7 +5,7 @@
 
 use axum::extract::{Form, Path};
 use axum::response::Response;
-use maud::{Markup, html};
+use maud::{Html, html};
 use strum::VariantArray;
 
 use pontoon_common::input;
@@ -137,7 +137,7 @@ fn render(caller: &SessionUser, id: &str, form: &FormState) -> Result<Response, 
     Ok(form.respond(framed(caller, &overview, Tab::Alerts, &body, STATES)))
 }
 
-fn rule_fields(alert: &AlertStatus, form: &FormState) -> Markup {
+fn rule_fields(alert: &AlertStatus, form: &FormState) -> Html {
     let metric = alert.metric;
     let title = capitalized(metric.label());
     let label = format!("{title} {}", metric.direction());
@@ -167,7 +167,7 @@ fn rule_fields(alert: &AlertStatus, form: &FormState) -> Markup {
 }
 
 /// Renders the table of each metric's rule, value and state.
-pub(crate) fn states(alerts: &[AlertStatus]) -> Markup {
+pub(crate) fn states(alerts: &[AlertStatus]) -> Html {
     let rows = html! {
         thead { tr { th { "Metric" } th { "Now" } th { "Rule" } th { "State" } } }
         tbody {
@@ -192,7 +192,7 @@ pub(crate) fn states(alerts: &[AlertStatus]) -> Markup {
     table("Alerts", &rows)
 }
 
-fn badge(state: AlertState) -> Markup {
+fn badge(state: AlertState) -> Html {
     let name: &str = state.into();
     let tone = match state {
         AlertState::Off | AlertState::NoData => "off",

@@ -3,7 +3,7 @@
 //! Invariant: the axis ends at the current time, and is highlighted only over the period to which
 //! the service can be restored.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use pontoon_console_backups::{FullBackup, RecoveryWindow, Verification};
 use pontoon_console_provisioning::now_ms;
@@ -27,7 +27,7 @@ fn state(verification: Verification) -> (&'static str, &'static str) {
     }
 }
 
-pub(super) fn timeline(window: &RecoveryWindow) -> Markup {
+pub(super) fn timeline(window: &RecoveryWindow) -> Html {
     let Some((from, to)) = window.from_ms.zip(window.to_ms) else {
         return html! {
             p.empty {
@@ -87,7 +87,7 @@ pub(super) fn timeline(window: &RecoveryWindow) -> Markup {
     }
 }
 
-fn facts(window: &RecoveryWindow) -> Markup {
+fn facts(window: &RecoveryWindow) -> Html {
     html! {
         dl.facts {
             dt { "History" }
@@ -118,7 +118,7 @@ fn facts(window: &RecoveryWindow) -> Markup {
 }
 
 /// Renders the table of full backups, newest first.
-pub(super) fn table(backups: &[FullBackup]) -> Markup {
+pub(super) fn table(backups: &[FullBackup]) -> Html {
     if backups.is_empty() {
         return html! { p.hint { "No full backups to show." } };
     }

@@ -7,7 +7,7 @@
 
 use std::sync::LazyLock;
 
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use pontoon_common::input::{self, Zone};
 use pontoon_console_backups::RestoreOption;
@@ -63,7 +63,7 @@ fn value_of(option: &RestoreOption) -> String {
 }
 
 /// Renders the radio buttons for the states that can be restored on every plan.
-pub(super) fn states(form: &FormState, options: &[RestoreOption], has_history: bool) -> Markup {
+pub(super) fn states(form: &FormState, options: &[RestoreOption], has_history: bool) -> Html {
     let (latest, earlier): (Vec<_>, Vec<_>) = options
         .iter()
         .partition(|option| value_of(option).is_empty());
@@ -92,12 +92,7 @@ pub(super) fn states(form: &FormState, options: &[RestoreOption], has_history: b
 
 /// Renders the inputs for a restore time or log index, with element IDs that start with `prefix`.
 /// Shards have no common log index.
-pub(super) fn fields(
-    form: &FormState,
-    prefix: &str,
-    has_history: bool,
-    has_shards: bool,
-) -> Markup {
+pub(super) fn fields(form: &FormState, prefix: &str, has_history: bool, has_shards: bool) -> Html {
     if !has_history {
         return html! {
             p.hint { "This plan keeps no history, so there is no time to choose." }
@@ -135,7 +130,7 @@ pub(super) fn fields(
 
 /// Renders a hidden slider along the recovery window. `backups.js` reveals it, and copies its
 /// position into the date and time pickers.
-pub(super) fn slider() -> Markup {
+pub(super) fn slider() -> Html {
     html! {
         div #point-slider hidden {
             label for="point-position" { "Choose a point to restore or fork" }

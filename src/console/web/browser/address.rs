@@ -5,7 +5,7 @@
 //! `element_hex`. A plain form field cannot carry the name, because browsers rewrite its line
 //! breaks.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use url::form_urlencoded::Serializer;
 
 use pontoon_common::input;
@@ -176,7 +176,7 @@ impl Address {
     }
 
     /// Renders this address as the hidden fields of a GET form.
-    pub(super) fn hidden_fields(&self) -> Markup {
+    pub(super) fn hidden_fields(&self) -> Html {
         html! {
             @for (name, value) in self.parameters() {
                 input type="hidden" name=(name) value=(value);

@@ -1,6 +1,6 @@
 //! The part of a key's page that describes a Bloom filter and checks an item.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use pontoon_console_service_admin::browser::values::KeyContents;
 
@@ -10,7 +10,7 @@ use crate::forms::FormState;
 use crate::layout::count;
 
 /// Renders a filter's properties, and the result for the item that `at` names.
-pub(super) fn view(at: &Address, contents: &KeyContents) -> Markup {
+pub(super) fn view(at: &Address, contents: &KeyContents) -> Html {
     let Some(filter) = &contents.bloom else {
         return html! {};
     };

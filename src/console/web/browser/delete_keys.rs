@@ -8,7 +8,7 @@ pub(super) mod api;
 use axum::extract::Form;
 use axum::http::header;
 use axum::response::{IntoResponse, Redirect, Response};
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use pontoon_common::input;
 use pontoon_console_provisioning::Error;
@@ -80,7 +80,7 @@ fn form_card(
     id: &str,
     query: &Fields,
     form: &FormState,
-) -> Result<Markup, Error> {
+) -> Result<Html, Error> {
     let recent = caller.operations.key_deletions(id)?;
     let at = Address::parse(id, query)?;
 
@@ -108,7 +108,7 @@ fn form_card(
     })
 }
 
-fn recent_table(id: &str, recent: &[KeyDeletion]) -> Markup {
+fn recent_table(id: &str, recent: &[KeyDeletion]) -> Html {
     let titles = [
         "Pattern", "Database", "State", "Counted", "Deleted", "User", "Time",
     ];
@@ -174,7 +174,7 @@ pub(super) async fn submit_action(
     })
 }
 
-fn status_card(caller: &SessionUser, id: &str, deletion: &KeyDeletion) -> Markup {
+fn status_card(caller: &SessionUser, id: &str, deletion: &KeyDeletion) -> Html {
     let at = Address {
         service: id.into(),
         db: deletion.db,
@@ -214,7 +214,7 @@ fn status_card(caller: &SessionUser, id: &str, deletion: &KeyDeletion) -> Markup
     }
 }
 
-fn progress(deletion: &KeyDeletion) -> Markup {
+fn progress(deletion: &KeyDeletion) -> Html {
     let matched = plural(deletion.matched, "matching key");
     let deleted = deleted_keys(deletion);
 

@@ -4,7 +4,7 @@
 //! shows the user's input even if the key no longer exists.
 
 use axum::response::Response;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use pontoon_console_provisioning::limits::CONSOLE_BODY_LEN;
 use pontoon_console_service_admin::browser::keys::DataType;
@@ -27,8 +27,8 @@ pub(super) fn edit_form(
     caller: &SessionUser,
     at: &Address,
     hidden: &[(&str, &str)],
-    content: &Markup,
-) -> Markup {
+    content: &Html,
+) -> Html {
     html! {
         form method="post" action=(at.url("/edit", &[])) data-limit=(CONSOLE_BODY_LEN) {
             (csrf_field(caller))
@@ -58,7 +58,7 @@ pub(super) fn create_form(
     at: &Address,
     kind: DataType,
     form: &FormState,
-) -> Markup {
+) -> Html {
     let content = html! {
         div.fields {
             (form.input("key", "key", "Key"))
@@ -101,7 +101,7 @@ pub(super) fn add_form(
     at: &Address,
     kind: DataType,
     form: &FormState,
-) -> Markup {
+) -> Html {
     let title = format!("Add {}", kind.element());
 
     let content = html! {
@@ -124,7 +124,7 @@ pub(super) fn add_form(
     }
 }
 
-fn new_element(kind: DataType, form: &FormState) -> Markup {
+fn new_element(kind: DataType, form: &FormState) -> Html {
     let pair = |n: usize| {
         let name = format!("field-{n}");
         let value = format!("value-{n}");
@@ -170,7 +170,7 @@ fn new_element(kind: DataType, form: &FormState) -> Markup {
     }
 }
 
-fn format_choice(form: &FormState, initial: &str) -> Markup {
+fn format_choice(form: &FormState, initial: &str) -> Html {
     html! {
         (form.select("format", "format", "Format", Format::OPTIONS).value(initial)
             .hint("How the text above is stored."))
@@ -220,7 +220,7 @@ pub(super) fn update_form(
     kind: DataType,
     fields: &Fields,
     form: &FormState,
-) -> Markup {
+) -> Html {
     let mut hidden = vec![("action", "update"), ("kind", kind.name())];
     let kept = ["version", "offset", "length", "part"].into_iter();
     hidden.extend(kept.filter_map(|name| Some((name, fields.get(name)?.as_str()))));
@@ -255,7 +255,7 @@ pub(super) fn expiry_form(
     at: &Address,
     ttl_ms: Option<u64>,
     form: &FormState,
-) -> Markup {
+) -> Html {
     let (title, noun) = match at.element {
         Some(_) => ("Field expiry", "field"),
         None => ("Expiry", "key"),

@@ -9,7 +9,7 @@ use axum::body::Body;
 use axum::extract::Form;
 use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Redirect, Response};
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde::Deserialize;
 use utoipa::IntoParams;
 use utoipa_axum::router::OpenApiRouter;
@@ -123,7 +123,7 @@ fn form_card(
     id: &str,
     query: &Fields,
     form: &FormState,
-) -> Result<Markup, Error> {
+) -> Result<Html, Error> {
     let at = address(caller, id, query)?;
     let shards = caller.console().services.shard_count(id)?;
     let parts = (0..shards).map(|number| (number.to_string(), number.to_string()));

@@ -1,7 +1,7 @@
 //! What the pages of the Data tab share: the tab itself, its links and the table of keys.
 
 use axum::response::Response;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use pontoon_console_provisioning::Error;
 use pontoon_console_service_admin::browser::keys::{DataType, KeySummary};
@@ -13,7 +13,7 @@ use crate::tabs::{Tab, tab_error, tab_page};
 use crate::user::SessionUser;
 
 /// Renders the Data tab with `body` as its content, or with an error message if `body` is an `Err`.
-pub(super) fn tab(caller: &SessionUser, id: &str, body: Result<Markup, Error>) -> Response {
+pub(super) fn tab(caller: &SessionUser, id: &str, body: Result<Html, Error>) -> Response {
     let version = [("v", env!("CARGO_PKG_VERSION"))];
     let page = body.and_then(|body| {
         let body = html! {
@@ -44,7 +44,7 @@ pub(super) fn field_named_by(error: &Error, words: &[(&str, &'static str)]) -> &
 }
 
 /// Renders the switch between the pages of the Data tab. `current` is the page that is shown.
-pub(super) fn views(at: &Address, current: &str) -> Markup {
+pub(super) fn views(at: &Address, current: &str) -> Html {
     let pages = [
         ("", "Keys"),
         ("/indexes", "Indexes"),
@@ -73,7 +73,7 @@ pub(super) fn page_links(
     more: &[(&str, &str)],
     cursor: &str,
     next: Option<&str>,
-) -> Markup {
+) -> Html {
     html! {
         @if !cursor.is_empty() {
             a.button.plain.small href=(at.url(page, more)) { "First page" }
@@ -95,7 +95,7 @@ pub(super) fn length(key: &KeySummary) -> String {
 }
 
 /// Renders a table of keys, each with a link to its page.
-pub(super) fn key_table(label: &str, at: &Address, keys: &[KeySummary]) -> Markup {
+pub(super) fn key_table(label: &str, at: &Address, keys: &[KeySummary]) -> Html {
     let content = html! {
         thead {
             tr {

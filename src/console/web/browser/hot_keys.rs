@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use axum::Json;
 use axum::response::Response;
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde::Deserialize;
 use utoipa::IntoParams;
 use utoipa_axum::router::OpenApiRouter;
@@ -107,7 +107,7 @@ pub(super) async fn page(
     form.respond(tab(&caller, &id, Ok(body)))
 }
 
-async fn sample(caller: &SessionUser, id: &str, query: &Fields) -> Result<Markup, Error> {
+async fn sample(caller: &SessionUser, id: &str, query: &Fields) -> Result<Html, Error> {
     let at = Address::parse(id, query)?;
     if !query.contains_key("seconds") {
         return Ok(html! {});
@@ -134,7 +134,7 @@ async fn sample(caller: &SessionUser, id: &str, query: &Fields) -> Result<Markup
     })
 }
 
-fn key_table(at: &Address, report: &HotKeys) -> Markup {
+fn key_table(at: &Address, report: &HotKeys) -> Html {
     let share = |accesses: u64| format!("{:.1}%", 100.0 * accesses as f64 / report.accesses as f64);
     let content = html! {
         thead {

@@ -7,7 +7,7 @@ pub(super) mod api;
 
 use axum::extract::Form;
 use axum::response::Response;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use pontoon_console_provisioning::Error;
 use pontoon_console_service_admin::browser::blob::Blob;
@@ -60,7 +60,7 @@ pub(super) async fn list_page(
     Ok(form.respond(tab(&caller, &id, Ok(body))))
 }
 
-fn index_table(at: &Address, indexes: &[SearchIndex]) -> Markup {
+fn index_table(at: &Address, indexes: &[SearchIndex]) -> Html {
     if indexes.is_empty() {
         return html! {
             p.empty { "Database " (at.db) " has no indexes. Clients create them with FT.CREATE." }
@@ -91,7 +91,7 @@ fn index_table(at: &Address, indexes: &[SearchIndex]) -> Markup {
     table("Indexes", &rows)
 }
 
-fn status(index: &SearchIndex) -> Markup {
+fn status(index: &SearchIndex) -> Html {
     match index.build_progress {
         Some(share) => html! { span.badge.warn { "Building, " ((share * 100.0) as u32) "%" } },
         None => html! { span.badge.good { "Ready" } },
@@ -142,7 +142,7 @@ pub(super) async fn index_page(
     Ok(form.respond(tab(&caller, &id, Ok(body))))
 }
 
-fn description(at: &Address, index: &SearchIndex) -> Markup {
+fn description(at: &Address, index: &SearchIndex) -> Html {
     let prefixes = html! {
         @for prefix in &index.prefixes {
             @if prefix.0.is_empty() { "all keys " } @else { code { (preview(&prefix.0)) } " " }
@@ -190,7 +190,7 @@ fn description(at: &Address, index: &SearchIndex) -> Markup {
     }
 }
 
-fn results(at: &Address, found: &IndexMatches, query: &str, cursor: &str) -> Markup {
+fn results(at: &Address, found: &IndexMatches, query: &str, cursor: &str) -> Html {
     html! {
         @if found.keys.is_empty() {
             p.empty { "No matching keys." }
@@ -213,7 +213,7 @@ pub(super) async fn drop_page(
     tab(&caller, &id, confirmation(&caller, &id, &query).await)
 }
 
-async fn confirmation(caller: &SessionUser, id: &str, query: &Fields) -> Result<Markup, Error> {
+async fn confirmation(caller: &SessionUser, id: &str, query: &Fields) -> Result<Html, Error> {
     let at = address(caller, id, query)?;
     let index = read_index(caller, &at).await?;
 

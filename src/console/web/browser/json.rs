@@ -1,7 +1,7 @@
 //! The part of a key's page that shows one value of a JSON document. The element of the page's
 //! address is the value's path.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use pontoon_console_provisioning::limits::JSON_MEMBERS_LISTED_MAX;
 use pontoon_console_service_admin::browser::blob::Blob;
@@ -44,7 +44,7 @@ pub(super) fn view(
     at: &Address,
     contents: &KeyContents,
     cursor: &str,
-) -> Markup {
+) -> Html {
     let (Some(outline), [element]) = (&contents.json, &contents.elements[..]) else {
         return html! {};
     };
@@ -73,7 +73,7 @@ pub(super) fn view(
 }
 
 /// Renders the form that opens another path of the document.
-pub(super) fn path_form(at: &Address, form: &FormState) -> Markup {
+pub(super) fn path_form(at: &Address, form: &FormState) -> Html {
     let current = path::checked(at.element.as_ref()).unwrap_or_default();
 
     html! {
@@ -89,7 +89,7 @@ pub(super) fn path_form(at: &Address, form: &FormState) -> Markup {
     }
 }
 
-fn children(at: &Address, outline: &JsonOutline) -> Markup {
+fn children(at: &Address, outline: &JsonOutline) -> Html {
     let is_array = outline.kind == "array";
     let title = if is_array { "Elements" } else { "Members" };
     let rows = html! {
@@ -106,7 +106,7 @@ fn children(at: &Address, outline: &JsonOutline) -> Markup {
     html! { h3 { (title) } (table(title, &rows)) }
 }
 
-fn row(at: &Address, child: &JsonChild, is_array: bool) -> Markup {
+fn row(at: &Address, child: &JsonChild, is_array: bool) -> Html {
     let name = text::preview(&child.name.0);
 
     html! {
@@ -140,7 +140,7 @@ pub(super) fn add_form(
     at: &Address,
     json_type: &str,
     form: &FormState,
-) -> Markup {
+) -> Html {
     let json_type = form.value("json_type", json_type);
     let title = match json_type {
         "object" => "Add member",

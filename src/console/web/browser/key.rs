@@ -4,7 +4,7 @@
 //! Invariant: a page that shows only a byte range of a large value always says so.
 
 use axum::response::{IntoResponse, Redirect, Response};
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use pontoon_console_provisioning::Error;
 use pontoon_console_service_admin::browser::edit::REWRITE_LEN_MAX;
@@ -73,7 +73,7 @@ pub(super) async fn view(
     at: &Address,
     query: &Fields,
     form: &FormState,
-) -> Result<Markup, Error> {
+) -> Result<Html, Error> {
     let name = at.key()?;
     let selection = selection(at, query)?;
     let operations = &caller.operations;
@@ -144,7 +144,7 @@ pub(super) async fn view(
 }
 
 /// Renders one page of a collection's elements, with the search form and the page links.
-fn elements(at: &Address, contents: &KeyContents, selection: &Selection) -> Markup {
+fn elements(at: &Address, contents: &KeyContents, selection: &Selection) -> Html {
     let kind = contents.key.kind;
     let (name_heading, value_heading) = match kind {
         DataType::Hash => ("Field", Some("Value")),
@@ -196,7 +196,7 @@ fn elements(at: &Address, contents: &KeyContents, selection: &Selection) -> Mark
     }
 }
 
-fn row(at: &Address, kind: DataType, element: &Element, shows_expiry: bool) -> Markup {
+fn row(at: &Address, kind: DataType, element: &Element, shows_expiry: bool) -> Html {
     let name = preview(&element.name.0);
     let there = at.with_element(Some(&element.name));
     let open = if kind == DataType::Stream {
@@ -231,7 +231,7 @@ fn row(at: &Address, kind: DataType, element: &Element, shows_expiry: bool) -> M
 }
 
 /// Renders a short preview of an element's value, or of a stream entry's first fields.
-fn summary(element: &Element) -> Markup {
+fn summary(element: &Element) -> Html {
     let shown = &element.fields[..element.fields.len().min(ROW_FIELDS_MAX)];
 
     html! {
@@ -269,7 +269,7 @@ pub(super) async fn element_cards(
     at: &Address,
     query: &Fields,
     form: &FormState,
-) -> Result<Markup, Error> {
+) -> Result<Html, Error> {
     let name = at.key()?;
     let summary = caller.operations.key_summary(&at.service, at.db, &name.0);
     if matches!(summary.await?.kind, DataType::Json | DataType::Bloom) {
@@ -288,7 +288,7 @@ pub(super) async fn element_cards(
 }
 
 /// Renders a card for one element or string, with a link back to its key.
-pub(super) fn element_card(at: &Address, kind: DataType, content: &Markup) -> Markup {
+pub(super) fn element_card(at: &Address, kind: DataType, content: &Html) -> Html {
     let key = at.key.as_ref().map(|key| preview(&key.0));
 
     html! {
@@ -306,7 +306,7 @@ pub(super) fn element_card(at: &Address, kind: DataType, content: &Markup) -> Ma
 }
 
 /// Renders the link from a page about an element or an action to the page of its key.
-pub(super) fn back_to_key(at: &Address) -> Markup {
+pub(super) fn back_to_key(at: &Address) -> Html {
     html! { a.back href=(at.with_element(None).url("", &[])) { "← Back to the key" } }
 }
 
@@ -318,7 +318,7 @@ pub(super) fn element_view(
     kind: DataType,
     element: &Element,
     position: usize,
-) -> Markup {
+) -> Html {
     let value = element.value.as_ref();
 
     html! {
@@ -354,7 +354,7 @@ pub(super) fn element_view(
 }
 
 /// Renders a value that cannot be edited.
-pub(super) fn read_only(value: &Excerpt) -> Markup {
+pub(super) fn read_only(value: &Excerpt) -> Html {
     let (format, text) = Format::encode(&value.data.0);
 
     html! {
@@ -366,7 +366,7 @@ pub(super) fn read_only(value: &Excerpt) -> Markup {
 }
 
 /// Shows which part of a large value is displayed, with links to the other parts.
-fn parts(at: &Address, value: &Excerpt, position: usize) -> Markup {
+fn parts(at: &Address, value: &Excerpt, position: usize) -> Html {
     if value.is_whole() {
         return html! {};
     }
@@ -406,7 +406,7 @@ pub(super) async fn delete_page(
     tab(&caller, &id, confirmation(&caller, &id, &query).await)
 }
 
-async fn confirmation(caller: &SessionUser, id: &str, query: &Fields) -> Result<Markup, Error> {
+async fn confirmation(caller: &SessionUser, id: &str, query: &Fields) -> Result<Html, Error> {
     let at = address(caller, id, query)?;
     let name = at.key()?;
     let (key, element) = if at.element.is_some() {

@@ -1,7 +1,7 @@
 //! The first page of the Data tab: the search form and the matching keys.
 
 use axum::response::Response;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use pontoon_console_provisioning::Error;
 use pontoon_console_service_admin::browser::keys::{DataType, KeyPage};
@@ -85,7 +85,7 @@ pub(super) async fn page(
     form.respond(tab(&caller, &id, Ok(body)))
 }
 
-fn results(at: &Address, found: &KeyPage, cursor: &str) -> Markup {
+fn results(at: &Address, found: &KeyPage, cursor: &str) -> Html {
     let here = found.databases.iter().find(|size| size.db == at.db);
     let total = here.map_or(0, |size| size.keys);
     let others: Vec<_> = found

@@ -3,7 +3,7 @@
 //! Invariant: the page says how much was sampled, and marks every extrapolated figure.
 
 use axum::response::Response;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use pontoon_console_provisioning::Error;
 use pontoon_console_service_admin::browser::blob::{escape, unescape};
@@ -73,7 +73,7 @@ async fn sample(
     id: &str,
     query: &Fields,
     separator: &str,
-) -> Result<Markup, Error> {
+) -> Result<Html, Error> {
     let at = Address::parse(id, query)?.with_key(None);
     let long = field(query, "long");
     let sampling = Sampling {
@@ -131,7 +131,7 @@ fn coverage(report: &MemoryReport) -> String {
     )
 }
 
-fn prefix_table(report: &MemoryReport, link: impl Fn(&[u8]) -> String) -> Markup {
+fn prefix_table(report: &MemoryReport, link: impl Fn(&[u8]) -> String) -> Html {
     let listed: u64 = report.prefixes.iter().map(|p| p.usage.memory_bytes).sum();
     let total = (listed + report.other.memory_bytes).max(1);
     let about = if report.complete { "" } else { "≈ " };

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use axum::Json;
 use axum::extract::Form;
 use axum::response::Response;
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde::Deserialize;
 use utoipa::ToSchema;
 use utoipa_axum::router::OpenApiRouter;
@@ -110,7 +110,7 @@ pub(super) async fn submit(
     Ok(form.respond(tab(&caller, &id, Ok(body))))
 }
 
-fn prompt(caller: &SessionUser, at: &Address, form: &FormState, line: &str) -> Markup {
+fn prompt(caller: &SessionUser, at: &Address, form: &FormState, line: &str) -> Html {
     html! {
         section.card {
             div.card-head { (views(at, PAGE)) }
@@ -132,7 +132,7 @@ fn prompt(caller: &SessionUser, at: &Address, form: &FormState, line: &str) -> M
     }
 }
 
-fn reply_card(reply: &CommandReply) -> Markup {
+fn reply_card(reply: &CommandReply) -> Html {
     html! {
         section.card {
             h2 { "Reply" }
@@ -142,7 +142,7 @@ fn reply_card(reply: &CommandReply) -> Markup {
 }
 
 /// Renders the question before FLUSHALL or FLUSHDB. Returns `None` for any other command.
-fn flush_confirmation(caller: &SessionUser, at: &Address, line: &str) -> Option<Markup> {
+fn flush_confirmation(caller: &SessionUser, at: &Address, line: &str) -> Option<Html> {
     let words = command_line::split(line).ok()?;
     let scope = match words.first()?.to_ascii_uppercase().as_slice() {
         b"FLUSHALL" => "every database".to_string(),

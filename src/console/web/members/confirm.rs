@@ -4,7 +4,7 @@
 //! come from a page that was loaded before the user switched.
 
 use axum::response::{IntoResponse, Response};
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use pontoon_console_db::accounts::DetailedMember;
 use pontoon_console_provisioning::Error;
@@ -54,8 +54,8 @@ fn reduced_access(
     caller: &SessionUser,
     found: &DetailedMember,
     loss: &str,
-    about_tokens: Markup,
-) -> Result<Markup, Error> {
+    about_tokens: Html,
+) -> Result<Html, Error> {
     let mut tokens = caller.operations.detailed_tokens()?;
     tokens.retain(|token| token.belongs_to(&found.member.name));
 
@@ -111,7 +111,7 @@ pub(super) fn revocation(caller: &SessionUser, id: &str) -> Result<Response, Err
 fn ask(
     caller: &SessionUser,
     title: &str,
-    consequences: Markup,
+    consequences: Html,
     hidden: &[(&str, &str)],
     button: &str,
 ) -> Response {

@@ -2,7 +2,7 @@
 
 use axum::extract::Query;
 use axum::response::{IntoResponse, Response};
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use pontoon_console_controller::auth;
 use pontoon_console_db::accounts::DetailedMember;
@@ -41,7 +41,7 @@ fn page_for(caller: &SessionUser, query: &Fields) -> Result<Response, Error> {
 pub(super) fn render(
     caller: &SessionUser,
     state: &FormState,
-    result: &Markup,
+    result: &Html,
 ) -> Result<Response, Error> {
     let operations = &caller.operations;
     let is_admin = operations.may(Role::Admin).is_ok();
@@ -84,12 +84,7 @@ fn role_field<'a>(form: &'a FormState, id: &'a str) -> Field<'a> {
     )
 }
 
-fn members(
-    caller: &SessionUser,
-    all: &[DetailedMember],
-    is_admin: bool,
-    form: &FormState,
-) -> Markup {
+fn members(caller: &SessionUser, all: &[DetailedMember], is_admin: bool, form: &FormState) -> Html {
     let rows = html! {
         thead {
             tr { th { "Name" } th { "Role" } @if is_admin { th { span.hidden { "Actions" } } } }
@@ -125,7 +120,7 @@ fn members(
     }
 }
 
-fn member_actions(caller: &SessionUser, known: &DetailedMember) -> Markup {
+fn member_actions(caller: &SessionUser, known: &DetailedMember) -> Html {
     let member = &known.member;
     html! {
         form.actions method="post" action=(PATH) {
@@ -146,7 +141,7 @@ fn member_actions(caller: &SessionUser, known: &DetailedMember) -> Markup {
 
 /// Renders a button that submits `action` for the account `name`. Screen readers announce it as
 /// "`verb` `object` `name`".
-fn row_button(caller: &SessionUser, action: &str, name: &str, verb: &str, object: &str) -> Markup {
+fn row_button(caller: &SessionUser, action: &str, name: &str, verb: &str, object: &str) -> Html {
     html! {
         form.actions method="post" action=(PATH) {
             (csrf_field(caller))
@@ -157,7 +152,7 @@ fn row_button(caller: &SessionUser, action: &str, name: &str, verb: &str, object
     }
 }
 
-fn restrictions(caller: &SessionUser, all: &[MemberRestriction]) -> Markup {
+fn restrictions(caller: &SessionUser, all: &[MemberRestriction]) -> Html {
     let lift = |name: &str| {
         row_button(
             caller,
@@ -189,7 +184,7 @@ fn restrictions(caller: &SessionUser, all: &[MemberRestriction]) -> Markup {
     }
 }
 
-fn invitations(caller: &SessionUser, all: &[Invitation], form: &FormState) -> Markup {
+fn invitations(caller: &SessionUser, all: &[Invitation], form: &FormState) -> Html {
     let cancel = |name: &str| {
         row_button(
             caller,
@@ -235,7 +230,7 @@ fn invitations(caller: &SessionUser, all: &[Invitation], form: &FormState) -> Ma
     }
 }
 
-fn token_row(known: &DetailedToken) -> Markup {
+fn token_row(known: &DetailedToken) -> Html {
     let token = &known.token;
     let creator = known.owner.as_deref().unwrap_or("the console's operator");
     html! {
@@ -266,7 +261,7 @@ fn token_row(known: &DetailedToken) -> Markup {
     }
 }
 
-fn tokens(caller: &SessionUser, all: &[DetailedToken], form: &FormState) -> Markup {
+fn tokens(caller: &SessionUser, all: &[DetailedToken], form: &FormState) -> Html {
     let rows = html! {
         thead {
             tr {
@@ -293,7 +288,7 @@ fn tokens(caller: &SessionUser, all: &[DetailedToken], form: &FormState) -> Mark
     }
 }
 
-fn organization_card(caller: &SessionUser, all: &[Organization], form: &FormState) -> Markup {
+fn organization_card(caller: &SessionUser, all: &[Organization], form: &FormState) -> Html {
     let rows = html! {
         thead { tr { th { "Name" } th { "ID" } } }
         tbody { @for one in all { tr { td.name { (one.name) } td { (one.id) } } } }
@@ -314,7 +309,7 @@ fn organization_card(caller: &SessionUser, all: &[Organization], form: &FormStat
 }
 
 /// Renders the form that renames one of `all`, which are the organizations that the user manages.
-fn rename_card(caller: &SessionUser, all: &[Organization], form: &FormState) -> Markup {
+fn rename_card(caller: &SessionUser, all: &[Organization], form: &FormState) -> Html {
     let options = all.iter().map(|one| (&one.id, &one.name));
     let select = form.select("renamed-org", "organization", "Organization", options);
     html! {
@@ -331,7 +326,7 @@ fn rename_card(caller: &SessionUser, all: &[Organization], form: &FormState) -> 
 }
 
 /// Renders the fields for the current password and a new one, which gets the element ID `id`.
-fn password_fields(caller: &SessionUser, form: &FormState, id: &str) -> Markup {
+fn password_fields(caller: &SessionUser, form: &FormState, id: &str) -> Html {
     let current_id = format!("{id}-current");
     let hint = format!("At least {} characters.", auth::PASSWORD_MIN);
     html! {
@@ -343,7 +338,7 @@ fn password_fields(caller: &SessionUser, form: &FormState, id: &str) -> Markup {
     }
 }
 
-fn own_password(caller: &SessionUser, form: &FormState) -> Markup {
+fn own_password(caller: &SessionUser, form: &FormState) -> Html {
     html! {
         section.card {
             h2 { "Your password" }
@@ -357,7 +352,7 @@ fn own_password(caller: &SessionUser, form: &FormState) -> Markup {
     }
 }
 
-fn join_card(caller: &SessionUser, form: &FormState) -> Markup {
+fn join_card(caller: &SessionUser, form: &FormState) -> Html {
     html! {
         section.card {
             h2 { "Join another organization" }

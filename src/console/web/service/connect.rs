@@ -6,7 +6,7 @@
 use axum::extract::Path;
 use axum::http::header;
 use axum::response::IntoResponse;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use pontoon_console_provisioning::Error;
 use pontoon_control::http::{HttpAccess, NODE_CA_VARIABLE};
@@ -23,7 +23,7 @@ const FILE_NAME_PREFIX_LEN: usize = 30;
 
 /// Renders the Connect card. With `is_revealed`, the password is rendered unmasked. `live.js`
 /// fetches that version to show or copy a secret, and finds each by its `data-secret` name.
-pub(super) fn card(caller: &SessionUser, overview: &Overview, is_revealed: bool) -> Markup {
+pub(super) fn card(caller: &SessionUser, overview: &Overview, is_revealed: bool) -> Html {
     let Some(connection) = &overview.connection else {
         return html! {
             section.card {

@@ -2,13 +2,13 @@
 //!
 //! Invariant: whatever the diagram shows is also available as text, for screen readers.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use pontoon_control::model::Node;
 
 /// Draws the clients, the primary and the nodes that replicate from it. Draws nothing if there is
 /// no primary.
-pub(super) fn cluster(nodes: &[Node]) -> Markup {
+pub(super) fn cluster(nodes: &[Node]) -> Html {
     let Some(primary) = nodes.iter().find(|n| n.role == "primary") else {
         return html! {};
     };

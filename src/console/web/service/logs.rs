@@ -3,7 +3,7 @@
 use axum::extract::Path;
 use axum::response::{IntoResponse, Response};
 use futures_util::future::join_all;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use pontoon_console_provisioning::Error;
 
@@ -38,7 +38,7 @@ const CLIENT_COLUMNS: [(&str, &str, bool); 8] = [
 
 /// Renders the `current` view of the Logs tab. The links to the other views are shown even if
 /// `content` is an error.
-fn view(caller: &SessionUser, id: &str, current: &str, content: Result<Markup, Error>) -> Response {
+fn view(caller: &SessionUser, id: &str, current: &str, content: Result<Html, Error>) -> Response {
     let path = Tab::Overview.path(id);
 
     let body = html! {
@@ -69,7 +69,7 @@ pub(super) async fn node_logs(caller: SessionUser, Path(id): Path<String>) -> Re
     view(&caller, &id, "logs", content)
 }
 
-async fn log_cards(caller: &SessionUser, id: &str) -> Result<Markup, Error> {
+async fn log_cards(caller: &SessionUser, id: &str) -> Result<Html, Error> {
     let current = changeable(caller, id)?.nodes.into_iter();
     let mut nodes: Vec<(u64, String)> = current.map(|node| (node.id, node.role)).collect();
     let replaced = caller.console().backups.replaced_nodes(id)?;

@@ -4,7 +4,7 @@
 
 use axum::extract::{Path, Query};
 use axum::response::Response;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use pontoon_console_controller::shards::ShardStatus;
 use pontoon_console_provisioning::Error;
@@ -100,7 +100,7 @@ fn may_change(caller: &SessionUser, overview: &Overview) -> bool {
     caller.operations.may(Role::Operator).is_ok() && overview.service.wanted != DesiredState::Gone
 }
 
-fn summary(caller: &SessionUser, overview: &Overview, shards: &[ShardStatus]) -> Markup {
+fn summary(caller: &SessionUser, overview: &Overview, shards: &[ShardStatus]) -> Html {
     let console = caller.console();
     let service = &overview.service;
     let path = Tab::Overview.path(&service.id);
@@ -188,7 +188,7 @@ fn summary(caller: &SessionUser, overview: &Overview, shards: &[ShardStatus]) ->
     }
 }
 
-fn nodes(caller: &SessionUser, overview: &Overview, shards: &[ShardStatus]) -> Markup {
+fn nodes(caller: &SessionUser, overview: &Overview, shards: &[ShardStatus]) -> Html {
     let shard = shards.iter().find(|shard| shard.id == overview.service.id);
     let has_standby = overview.nodes.iter().any(|node| node.role == "standby");
 
@@ -210,7 +210,7 @@ fn nodes(caller: &SessionUser, overview: &Overview, shards: &[ShardStatus]) -> M
     }
 }
 
-fn node_card(caller: &SessionUser, overview: &Overview, node: &Node) -> Markup {
+fn node_card(caller: &SessionUser, overview: &Overview, node: &Node) -> Html {
     let state = match (node.lost, node.answers, node.running) {
         (true, _, _) => "disk lost or corrupt",
         (_, true, _) => "healthy",
@@ -284,7 +284,7 @@ fn node_card(caller: &SessionUser, overview: &Overview, node: &Node) -> Markup {
 
 /// Renders the form for choosing a disk or archive to recover from, if a majority of the service's
 /// disks is lost or unreachable.
-fn recover_form(caller: &SessionUser, overview: &Overview, form: &FormState) -> Markup {
+fn recover_form(caller: &SessionUser, overview: &Overview, form: &FormState) -> Html {
     if overview.left.is_empty() || !may_change(caller, overview) {
         return html! {};
     }
@@ -319,7 +319,7 @@ fn recover_form(caller: &SessionUser, overview: &Overview, form: &FormState) -> 
 }
 
 /// Renders the facts of a tiered service, which has one status for each shard.
-fn tiering_facts(tierings: &[&TieringStatus]) -> Markup {
+fn tiering_facts(tierings: &[&TieringStatus]) -> Html {
     let memory = tierings
         .iter()
         .map(|t| (t.memory_bytes, t.max_memory_bytes));

@@ -2,7 +2,7 @@
 
 use axum::extract::{Form, Path};
 use axum::response::Response;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use pontoon_common::input;
 use pontoon_console_controller::operations::{ReshardRequest, ReshardResult};
@@ -67,7 +67,7 @@ fn render(
     Ok(form.respond(tab_page(caller, id, Tab::Overview, &body)?))
 }
 
-fn report(result: &ReshardResult) -> Markup {
+fn report(result: &ReshardResult) -> Html {
     let failing: u64 = result.failing_requests.values().sum();
     html! {
         section.card {

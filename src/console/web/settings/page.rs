@@ -5,7 +5,7 @@
 //! - An edited setting stays on the page even if the service has lost its primary.
 
 use axum::response::Response;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use pontoon_console_controller::Console;
 use pontoon_console_controller::operations::settings::save::{Reason, current_value};
@@ -70,7 +70,7 @@ pub(super) async fn render(
 }
 
 /// Renders links to the refused fields, which may be several screens apart.
-fn summary(state: &FormState, draft: &Draft) -> Markup {
+fn summary(state: &FormState, draft: &Draft) -> Html {
     html! {
         div.notice.error role="alert" {
             p {
@@ -100,7 +100,7 @@ struct SettingsForm<'a> {
 }
 
 impl SettingsForm<'_> {
-    fn introduction(&self) -> Markup {
+    fn introduction(&self) -> Html {
         html! {
             @if let Err(error) = self.server {
                 p.notice.warning {
@@ -128,9 +128,9 @@ impl SettingsForm<'_> {
         }
     }
 
-    fn group(&self, group: &Group) -> Markup {
+    fn group(&self, group: &Group) -> Html {
         let settings = group.settings.iter();
-        let rows: Vec<Markup> = settings
+        let rows: Vec<Html> = settings
             .filter_map(|(name, label)| self.row(name, label))
             .collect();
         html! {
@@ -144,7 +144,7 @@ impl SettingsForm<'_> {
     }
 
     /// Renders one setting. Returns `None` if it was not edited and cannot be read.
-    fn row(&self, name: &str, label: &str) -> Option<Markup> {
+    fn row(&self, name: &str, label: &str) -> Option<Html> {
         let current = current_value(self.service, self.server.unwrap_or_default(), name);
         let Some(original) = self.draft.original(name).or(current.as_ref()) else {
             return self.server.is_ok().then(|| unsupported(name, label));
@@ -171,7 +171,7 @@ impl SettingsForm<'_> {
         })
     }
 
-    fn controls(&self, name: &str, label: &str, original: &str) -> Markup {
+    fn controls(&self, name: &str, label: &str, original: &str) -> Html {
         let form = FormState::default();
         let initial = controls::fill(name, original);
         let control = match Control::of(name) {
@@ -190,7 +190,7 @@ impl SettingsForm<'_> {
         html! { (self.filled(control, name, &initial).code(code).hint(&help)) }
     }
 
-    fn event_boxes(&self, initial: &Fields) -> Markup {
+    fn event_boxes(&self, initial: &Fields) -> Html {
         let form = FormState::default();
         html! {
             @for (title, boxes) in [("Publish on", CHANNELS), ("Events", EVENTS)] {
@@ -204,7 +204,7 @@ impl SettingsForm<'_> {
         }
     }
 
-    fn buffer_limits(&self, initial: &Fields) -> Markup {
+    fn buffer_limits(&self, initial: &Fields) -> Html {
         let form = FormState::default();
         html! {
             div.fields {
@@ -216,7 +216,7 @@ impl SettingsForm<'_> {
     }
 
     /// Renders a setting that has several controls.
-    fn fieldset(&self, name: &str, label: &str, controls: &Markup) -> Markup {
+    fn fieldset(&self, name: &str, label: &str, controls: &Html) -> Html {
         html! {
             fieldset id=(name) {
                 legend { (label) " " small { (name) } }
@@ -299,7 +299,7 @@ impl SettingsForm<'_> {
     }
 }
 
-fn unsupported(name: &str, label: &str) -> Markup {
+fn unsupported(name: &str, label: &str) -> Html {
     html! {
         div id=(name) {
             (label) " " small { (name) }

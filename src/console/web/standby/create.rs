@@ -4,7 +4,7 @@
 
 use axum::extract::Form;
 use axum::response::{IntoResponse, Response};
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use pontoon_common::input;
 use pontoon_console_controller::operations::{CreateOptions, StandbySource};
@@ -83,7 +83,7 @@ fn render(caller: &SessionUser, state: &FormState) -> Response {
 }
 
 /// Renders the form for a standby of `source`, or else for one from an invitation.
-pub(super) fn form(caller: &SessionUser, source: Option<&Service>, form: &FormState) -> Markup {
+pub(super) fn form(caller: &SessionUser, source: Option<&Service>, form: &FormState) -> Html {
     let (action, cancel) = match source {
         Some(source) => (Tab::Standby.path(&source.id), Tab::Standby.path(&source.id)),
         None => ("/new/standby".into(), "/".into()),

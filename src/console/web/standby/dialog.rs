@@ -1,6 +1,6 @@
 //! The forms of the "Standby region" tab, which list the consequences of their actions.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use pontoon_console_backups::GRACE_DAYS;
 use pontoon_console_controller::standby::StandbyStatus;
@@ -23,7 +23,7 @@ pub(super) fn render(
     pair: Option<&StandbyStatus>,
     action: &str,
     form: &FormState,
-) -> Option<(Markup, &'static str)> {
+) -> Option<(Html, &'static str)> {
     let dialog = Dialog {
         caller,
         service,
@@ -48,7 +48,7 @@ pub(super) fn render(
 }
 
 /// Renders a new invitation of the service `id`.
-pub(super) fn invitation(id: &str, text: &str) -> Markup {
+pub(super) fn invitation(id: &str, text: &str) -> Html {
     html! {
         section.card {
             h2 { "Invitation for a standby region" }
@@ -81,7 +81,7 @@ struct Dialog<'a> {
 }
 
 impl Dialog<'_> {
-    fn confirm(&self, title: &str, button: &str, needs_name: bool, consequences: Markup) -> Markup {
+    fn confirm(&self, title: &str, button: &str, needs_name: bool, consequences: Html) -> Html {
         let confirmation = Confirmation {
             title,
             consequences,
@@ -94,7 +94,7 @@ impl Dialog<'_> {
         confirmation.card(self.caller, self.form)
     }
 
-    fn invite(&self) -> Markup {
+    fn invite(&self) -> Html {
         let title = format!("Invite a standby of {}?", self.service.name);
         let consequences = html! {
             ul {
@@ -111,7 +111,7 @@ impl Dialog<'_> {
     }
 
     /// Renders the item about what clients need besides the new URI.
-    fn ca_advice(&self) -> Markup {
+    fn ca_advice(&self) -> Html {
         html! {
             li {
                 strong { "Clients need this service's CA certificate." }
@@ -122,7 +122,7 @@ impl Dialog<'_> {
         }
     }
 
-    fn promote(&self) -> Markup {
+    fn promote(&self) -> Html {
         let title = format!("Promote {}?", self.service.name);
         let consequences = html! {
             ul {
@@ -141,7 +141,7 @@ impl Dialog<'_> {
         self.confirm(&title, "Promote standby", false, consequences)
     }
 
-    fn force(&self, pair: &StandbyStatus) -> Markup {
+    fn force(&self, pair: &StandbyStatus) -> Html {
         let title = format!("Promote {} by force?", self.service.name);
         let consequences = html! {
             (region((status::LOSS, status::loss(pair))))
@@ -163,7 +163,7 @@ impl Dialog<'_> {
         self.confirm(&title, "Promote and accept the loss", true, consequences)
     }
 
-    fn resume(&self) -> Markup {
+    fn resume(&self) -> Html {
         let title = format!("Let {} accept writes?", self.service.name);
         let consequences = html! {
             ul {
@@ -178,7 +178,7 @@ impl Dialog<'_> {
         self.confirm(&title, "Accept writes", true, consequences)
     }
 
-    fn resync(&self) -> Markup {
+    fn resync(&self) -> Html {
         let title = format!("Resync {}?", self.service.name);
         let consequences = html! {
             ul {
@@ -197,7 +197,7 @@ impl Dialog<'_> {
         self.confirm(&title, "Replace the data", true, consequences)
     }
 
-    fn detach(&self) -> Markup {
+    fn detach(&self) -> Html {
         let title = format!("Detach {} from its standby?", self.service.name);
         let consequences = html! {
             ul {
@@ -216,7 +216,7 @@ impl Dialog<'_> {
         self.confirm(&title, "Detach service", true, consequences)
     }
 
-    fn password(&self) -> Markup {
+    fn password(&self) -> Html {
         let password = self
             .form
             .input("password", "password", "The source's password");
@@ -238,7 +238,7 @@ impl Dialog<'_> {
     }
 
     /// Renders the Backups tab's form for a fork, with the timeline chosen.
-    fn fork(&self, data: &Unreplicated) -> Markup {
+    fn fork(&self, data: &Unreplicated) -> Html {
         let form = self.form;
         let plan = form.select("fork-plan", "plan", "Plan", plan_options(self.caller));
         html! {

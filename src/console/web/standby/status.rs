@@ -2,7 +2,7 @@
 //!
 //! Invariant: nothing here has an input, because live updates replace it.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use pontoon_console_controller::standby::{NO_PRIMARY, RESTORED, SUSPENDED, StandbyStatus};
 use pontoon_console_provisioning::Error;
@@ -56,7 +56,7 @@ pub(crate) fn role_name(role: PairRole) -> &'static str {
 }
 
 /// Renders the notice that every page of a standby has in its header.
-pub(crate) fn notice(caller: &SessionUser, id: &str) -> Markup {
+pub(crate) fn notice(caller: &SessionUser, id: &str) -> Html {
     html! {
         @if of(caller, id).as_ref().is_some_and(is_suspended) {
             p.notice.warning {
@@ -74,14 +74,14 @@ pub(crate) fn notice(caller: &SessionUser, id: &str) -> Markup {
 }
 
 /// Renders the value of the Overview's fact about the pair.
-pub(crate) fn summary(id: &str, pair: &StandbyStatus) -> Markup {
+pub(crate) fn summary(id: &str, pair: &StandbyStatus) -> Html {
     html! {
         a href=(Tab::Standby.path(id)) { (capitalized(role_name(pair.role))) }
         " " (link_badge(pair))
     }
 }
 
-fn link_badge(pair: &StandbyStatus) -> Markup {
+fn link_badge(pair: &StandbyStatus) -> Html {
     html! {
         @if pair.link_up {
             span.badge.good { "link up" }
@@ -93,11 +93,7 @@ fn link_badge(pair: &StandbyStatus) -> Markup {
     }
 }
 
-pub(super) fn card(
-    caller: &SessionUser,
-    service: &Service,
-    pair: Option<&StandbyStatus>,
-) -> Markup {
+pub(super) fn card(caller: &SessionUser, service: &Service, pair: Option<&StandbyStatus>) -> Html {
     let may_change =
         caller.operations.may(Role::Operator).is_ok() && service.wanted != DesiredState::Gone;
     let path = Tab::Standby.path(&service.id);
@@ -121,7 +117,7 @@ pub(super) fn card(
     }
 }
 
-fn unpaired(caller: &SessionUser, path: &str, may_change: bool) -> Markup {
+fn unpaired(caller: &SessionUser, path: &str, may_change: bool) -> Html {
     html! {
         section.card {
             h2 { "No standby region" }
@@ -142,7 +138,7 @@ fn unpaired(caller: &SessionUser, path: &str, may_change: bool) -> Markup {
     }
 }
 
-fn facts(caller: &SessionUser, pair: &StandbyStatus) -> Markup {
+fn facts(caller: &SessionUser, pair: &StandbyStatus) -> Html {
     let (role, other) = match pair.role {
         PairRole::Source if is_suspended(pair) => ("Source: refuses writes", "Standby"),
         PairRole::Source => ("Source: accepts writes", "Standby"),
@@ -162,7 +158,7 @@ fn facts(caller: &SessionUser, pair: &StandbyStatus) -> Markup {
     }
 }
 
-fn peer(caller: &SessionUser, pair: &StandbyStatus) -> Markup {
+fn peer(caller: &SessionUser, pair: &StandbyStatus) -> Html {
     let id = pair.peer_service.as_deref();
     let local = id.and_then(|id| caller.operations.overview(id).ok());
 
@@ -188,12 +184,12 @@ fn lag(pair: &StandbyStatus) -> Option<String> {
 }
 
 /// Renders an RFC 3339 time in UTC like all other times.
-fn moment(stamp: &str) -> Markup {
+fn moment(stamp: &str) -> Html {
     html! { time datetime=(stamp) { (stamp.replace('T', " ").replace('Z', " UTC")) } }
 }
 
 /// Renders what a forced promotion would leave behind at present.
-pub(super) fn loss(pair: &StandbyStatus) -> Markup {
+pub(super) fn loss(pair: &StandbyStatus) -> Html {
     html! {
         div.notice.warning {
             @if let Some((seconds, at)) = pair.lag_seconds.zip(pair.current_at.as_ref()) {
@@ -217,7 +213,7 @@ pub(super) fn loss(pair: &StandbyStatus) -> Markup {
     }
 }
 
-fn actions(path: &str, pair: &StandbyStatus) -> Markup {
+fn actions(path: &str, pair: &StandbyStatus) -> Html {
     let problem = pair.problem.as_deref().unwrap_or_default();
     html! {
         @if pair.generation > 0 {
@@ -249,7 +245,7 @@ fn actions(path: &str, pair: &StandbyStatus) -> Markup {
     }
 }
 
-fn unreplicated(path: &str, data: &Unreplicated, may_change: bool) -> Markup {
+fn unreplicated(path: &str, data: &Unreplicated, may_change: bool) -> Html {
     html! {
         section.card {
             h2 { "Unreplicated writes" }
@@ -266,7 +262,7 @@ fn unreplicated(path: &str, data: &Unreplicated, may_change: bool) -> Markup {
 }
 
 /// Renders a button that opens the form for `action`.
-fn opener(path: &str, action: &str, label: &str, is_dangerous: bool) -> Markup {
+fn opener(path: &str, action: &str, label: &str, is_dangerous: bool) -> Html {
     // With an ID, a live update never turns a focused link into one for another action.
     html! {
         a.button.plain.danger[is_dangerous] id={ "open-" (action) }

@@ -30,7 +30,7 @@ impl Accepted {
     /// Parses the reply to `ACL GETUSER`.
     fn parse(reply: &Value) -> Option<Accepted> {
         let list = |name: &str| {
-            let mut fields = reply.as_slice()?.chunks_exact(2);
+            let mut fields = reply.as_slice()?.as_chunks::<2>().0.iter();
             let field = fields.find(|field| field[0].as_bytes() == Some(name.as_bytes()))?;
             let items = field[1].as_slice()?.iter().filter_map(Value::as_bytes);
             Some(items.map(Vec::from).collect::<Vec<_>>())

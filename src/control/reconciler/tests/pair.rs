@@ -1,7 +1,7 @@
 //! Gives a service a new copy of the other region, while a user may force its promotion.
 
 use anyhow::ensure;
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::StdRng;
 
 use pontoon_proto::RegionStatus;

@@ -3,7 +3,7 @@
 use std::time::Instant;
 
 use anyhow::ensure;
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::StdRng;
 use rand::seq::{IndexedMutRandom, IndexedRandom};
 

@@ -5,7 +5,7 @@ use std::io;
 use std::sync::LazyLock;
 use std::time::Instant;
 
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::StdRng;
 
 use pontoon_net::shard_requests::ControllerRequest;

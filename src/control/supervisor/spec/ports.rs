@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use anyhow::{Context, bail};
 use parking_lot::Mutex;
-use rand::Rng;
+use rand::RngExt;
 
 use super::{Node, read_spec};
 use crate::docker_host::NodePlacement;

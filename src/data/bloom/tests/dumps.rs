@@ -2,7 +2,7 @@
 
 use pontoon_resp::Value;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use super::{host_with, value};
 use crate::Part::{Bytes, Double, Unsigned};

@@ -7,8 +7,6 @@
 //! Invariant: the commands of one request allocate at most `UNCHECKED_BYTES` before the first check
 //! of the budget and `memory::STEP` between two checks, plus what one command takes.
 
-use tikv_jemalloc_ctl::thread::{self, ThreadLocal};
-
 use pontoon_common::memory::{self, OVERHEAD_MIB, STEP};
 use pontoon_common::write_batch;
 use pontoon_keyspace::undo::retained;
@@ -23,12 +21,6 @@ use crate::state::UNCHECKED_BYTES;
 /// does not show all of the data, because copies of a large string share one buffer until the node
 /// loads them from its store.
 const DATA_EXCESS_MAX: u64 = (OVERHEAD_MIB << 20) / 2;
-
-thread_local! {
-    /// The total bytes that this thread has allocated, and those that it has freed.
-    static COUNTERS: Option<(ThreadLocal<u64>, ThreadLocal<u64>)> =
-        thread::allocatedp::read().ok().zip(thread::deallocatedp::read().ok());
-}
 
 /// The bytes that the running request may still allocate before the budget is checked. Commands
 /// that free memory have their own, so that a small write is not charged for large deletions.
@@ -100,11 +92,8 @@ pub struct Meter(u64);
 impl Meter {
     #[inline]
     pub fn start(state: &EngineState) -> Meter {
-        let allocated = COUNTERS.with(|counters| {
-            counters.map_or(0, |(allocated, freed)| {
-                allocated.get().wrapping_sub(freed.get())
-            })
-        });
+        let allocated =
+            memory::thread_totals().map_or(0, |(allocated, freed)| allocated.wrapping_sub(freed));
 
         // A copy of a large string allocates nothing, but its rows show its size.
         let shared = write_batch::shared_weight(&state.pending.effects.rows);

@@ -59,7 +59,9 @@ fn geoadd(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<()
     }
 
     let pairs = rest
-        .chunks_exact(3)
+        .as_chunks::<3>()
+        .0
+        .iter()
         .map(|triple| Ok((parse_position(triple[0], triple[1])?.score(), triple[2])))
         .collect::<Result<Vec<_>, CommandError>>()?;
     add::add(ctx, args[1], options, &pairs, out)

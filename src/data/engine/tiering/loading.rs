@@ -44,7 +44,7 @@ pub fn load_values(
         return Ok(());
     }
 
-    let keys: SmallVec<[NamedKey<'_>; 4]> = named_keys(db, spec, args).collect();
+    let keys: SmallVec<NamedKey<'_>, 4> = named_keys(db, spec, args).collect();
     if spec.has(Flags::WRITE) && has_loaded_much(state) {
         state.cool_replaced(&keys);
     }

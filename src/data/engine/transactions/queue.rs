@@ -94,7 +94,7 @@ impl Queue {
 }
 
 /// Returns the keys of a command, with the locks that would keep it from running.
-pub fn keys_of<'a>(spec: &Spec, args: &[&'a [u8]]) -> SmallVec<[(&'a [u8], Mode); 4]> {
+pub fn keys_of<'a>(spec: &Spec, args: &[&'a [u8]]) -> SmallVec<(&'a [u8], Mode), 4> {
     let keys = table::keys(spec, args).into_iter().map(|found| {
         // XREADGROUP declares that it only reads its keys, and PFCOUNT that it is no write.
         let is_read = found.flags & key::RO != 0 && !spec.has(Flags::WRITE);

@@ -65,7 +65,7 @@ pub(super) fn get(host: &mut dyn Host, args: Args<'_>, out: &mut ReplyBuffer) ->
     Ok(())
 }
 
-type Paths<'a> = SmallVec<[&'a [u8]; 4]>;
+type Paths<'a> = SmallVec<&'a [u8], 4>;
 
 /// Separates the options of JSON.GET from its paths, with which they may be mixed.
 fn parse_options(options: Args<'_>) -> Result<(Style<'_>, Paths<'_>), Error> {

@@ -100,7 +100,7 @@ impl<'a> Parser<'a> {
         if name.is_empty() {
             return Err(self.expected("a name"));
         }
-        Ok(Selector::Name(Name::from_slice(name)))
+        Ok(Selector::Name(Name::from(name)))
     }
 
     fn brackets(&mut self) -> Result<Selector, Error> {
@@ -181,9 +181,10 @@ impl<'a> Parser<'a> {
 
         let mut string = Name::new();
         loop {
-            string.extend_from_slice(self.take_while(|byte| byte != quote && byte != b'\\'));
+            string.extend_from_slice_copy(self.take_while(|byte| byte != quote && byte != b'\\'));
             if self.take("\\u") {
-                string.extend_from_slice(self.code_point()?.encode_utf8(&mut [0; 4]).as_bytes());
+                string
+                    .extend_from_slice_copy(self.code_point()?.encode_utf8(&mut [0; 4]).as_bytes());
             } else if self.take("\\") {
                 string.push(self.escape());
             } else if self.peek().is_some() {

@@ -44,8 +44,8 @@ pub(crate) struct Match<'a> {
 pub(crate) struct Selection<'a> {
     pub(crate) root: Node<'a>,
     /// The offset and place of each match.
-    pub(super) found: SmallVec<[(u32, Place); 2]>,
-    pub(super) trail: SmallVec<[Place; 6]>,
+    pub(super) found: SmallVec<(u32, Place), 2>,
+    pub(super) trail: SmallVec<Place, 6>,
 }
 
 impl<'a> Selection<'a> {

@@ -1,7 +1,7 @@
 //! Compares random edits with the same edits of a plain tree.
 
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use super::*;
 use crate::fuzz::check_document;

@@ -6,7 +6,7 @@
 //! Invariant: a remembered candidate is used only if the access word in its slot is unchanged, and
 //! the caller accepts the key that is there now.
 
-use rand::Rng;
+use rand::RngExt;
 
 use super::Compact;
 use super::eviction::sample_slots;
@@ -39,7 +39,7 @@ impl Candidate {
 }
 
 /// Returns a sample of the values that can be cooled, the idlest first.
-fn sample(compact: &Compact, ranking: &Ranking<'_>, rng: &mut impl Rng) -> Vec<Candidate> {
+fn sample(compact: &Compact, ranking: &Ranking<'_>, rng: &mut impl RngExt) -> Vec<Candidate> {
     let tables = compact.tables();
     let is_coolable = |slab: &Slab| slab.class.tier == Tier::Coolable;
     let slabs = tables.iter().flat_map(|table| &table.slabs);
@@ -79,7 +79,7 @@ pub(crate) fn next(
     compact: &Compact,
     candidates: &mut Vec<Candidate>,
     ranking: &Ranking<'_>,
-    rng: &mut impl Rng,
+    rng: &mut impl RngExt,
     may_cool: impl Fn(KeyRef<'_>) -> bool,
 ) -> Option<(u32, Handle)> {
     let is_valid = |candidate: &Candidate| candidate.key(compact).is_some_and(&may_cool);
@@ -100,7 +100,7 @@ pub(crate) fn next(
 pub(crate) fn idle_quartile(
     compact: &Compact,
     ranking: &Ranking<'_>,
-    rng: &mut impl Rng,
+    rng: &mut impl RngExt,
 ) -> Option<u32> {
     let sample = sample(compact, ranking, rng);
     Some(ranking.idleness(sample.get(sample.len() / 4)?.access))

@@ -11,7 +11,7 @@
 
 use std::ops::ControlFlow;
 
-use rand::Rng;
+use rand::RngExt;
 use smallvec::SmallVec;
 
 use super::Compact;
@@ -63,7 +63,7 @@ impl Compact {
         &mut self,
         ranking: &Ranking<'_>,
         seed: &Seed,
-        rng: &mut impl Rng,
+        rng: &mut impl RngExt,
     ) -> Option<(u32, Vec<u8>)> {
         let settings = ranking.settings;
         let (db, handle) = match settings.policy {
@@ -94,7 +94,7 @@ impl Compact {
         &mut self,
         ranking: &Ranking<'_>,
         seed: &Seed,
-        rng: &mut impl Rng,
+        rng: &mut impl RngExt,
     ) -> Option<(u32, Handle)> {
         let settings = ranking.settings;
         let pool = &mut self.pool;
@@ -117,7 +117,7 @@ impl Compact {
 impl Pool {
     /// Samples new candidates for the next few evictions, ranks them together with the remaining
     /// candidates, and keeps the idlest.
-    fn refill(&mut self, tables: &[CompactTable], ranking: &Ranking<'_>, rng: &mut impl Rng) {
+    fn refill(&mut self, tables: &[CompactTable], ranking: &Ranking<'_>, rng: &mut impl RngExt) {
         let settings = ranking.settings;
         let policy = settings.policy;
         let candidates = &mut self.candidates;
@@ -181,7 +181,7 @@ impl Pool {
         for victims in victims.chunk_by(|a, b| a.db == b.db) {
             let table = &tables[victims[0].db as usize];
             let name = |c: &Candidate| table.slabs[c.handle.slab()].name(c.handle.index());
-            let hashes: SmallVec<[u64; ROUND_EVICTIONS_MAX]> =
+            let hashes: SmallVec<u64, ROUND_EVICTIONS_MAX> =
                 victims.iter().map(|c| seed.hash(name(c))).collect();
             table.prefetch(&hashes, |_| {});
         }
@@ -205,7 +205,7 @@ fn sample(
     tables: &[CompactTable],
     policy: Policy,
     count: usize,
-    rng: &mut impl Rng,
+    rng: &mut impl RngExt,
     visit: impl FnMut(u32, Handle),
 ) {
     let keys = eligible_keys(tables, policy);
@@ -219,7 +219,7 @@ pub(super) fn sample_slots(
     tables: &[CompactTable],
     (keys, is_included): (usize, impl Fn(&Slab) -> bool),
     count: usize,
-    rng: &mut impl Rng,
+    rng: &mut impl RngExt,
     mut visit: impl FnMut(u32, Handle),
 ) {
     let count = count.min(keys);

@@ -7,7 +7,7 @@
 
 use std::ops::ControlFlow;
 
-use rand::RngCore;
+use rand::Rng;
 use smallvec::SmallVec;
 
 use pontoon_common::prefetch::prefetch;
@@ -182,7 +182,7 @@ impl CompactTable {
 
     /// Prefetches the keys with these hashes, and reports the likely slot of each.
     pub(crate) fn prefetch(&self, hashes: &[u64], mut report: impl FnMut(Option<Handle>)) {
-        let mut records = SmallVec::<[&[u8]; GROUP_LEN]>::new();
+        let mut records = SmallVec::<&[u8], GROUP_LEN>::new();
         for place in &self.index.guess_each(hashes) {
             let handle = place.map(|place| *self.index.at(place));
             report(handle);
@@ -314,7 +314,7 @@ impl CompactTable {
             .scan_while(cursor, rehash, |handle| visit(*handle))
     }
 
-    pub(crate) fn random(&self, rng: &mut impl RngCore) -> Option<Handle> {
+    pub(crate) fn random(&self, rng: &mut impl Rng) -> Option<Handle> {
         self.index.random(rng).copied()
     }
 

@@ -7,8 +7,8 @@ mod peaks;
 use std::collections::BTreeMap;
 
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
-use tikv_jemalloc_ctl::{Access, AsName, thread};
+use rand::{RngExt, SeedableRng};
+use tikv_jemalloc_ctl::{raw, thread};
 
 use crate::evict::{self, Policy};
 use crate::mutation::{Mutation, version};
@@ -131,8 +131,7 @@ fn apply(keyspace: &mut Keyspace, mutation: Mutation<'_>) {
 
 /// The bytes that this thread has allocated and not freed.
 fn allocated() -> i64 {
-    let allocated = thread::allocatedp::read().expect("statistics").get();
-    let freed = thread::deallocatedp::read().expect("statistics").get();
+    let (allocated, freed) = pontoon_common::memory::thread_totals().expect("statistics");
     allocated as i64 - freed as i64
 }
 
@@ -403,26 +402,31 @@ fn evicting_in_rounds_spares_recent_keys_and_those_without_a_ttl() {
 }
 
 /// Returns the total size in bytes of the pages that a jemalloc arena has in use.
+#[allow(unsafe_code)]
 fn active_bytes(arena: u32) -> usize {
     tikv_jemalloc_ctl::epoch::advance().expect("statistics");
     let setting = format!("stats.arenas.{arena}.pactive\0");
-    let pages: usize = setting.as_bytes().name().read().expect("statistics");
-    let page_len: usize = b"arenas.page\0"[..].name().read().expect("statistics");
-    pages * page_len
+    // SAFETY: both controls are of the type `size_t`.
+    let read = |name: &[u8]| unsafe { raw::read::<usize>(name) }.expect("statistics");
+    read(setting.as_bytes()) * read(b"arenas.page\0")
+}
+
+/// Gives this thread a jemalloc arena of its own and no cache, and returns the arena.
+#[allow(unsafe_code)]
+fn use_own_arena() -> u32 {
+    // SAFETY: both controls are of the type `unsigned`, and the thread is not exiting.
+    unsafe {
+        let arena: u32 = raw::read(b"arenas.create\0").expect("an arena");
+        raw::write(b"thread.arena\0", arena).expect("it exists");
+        thread::tcache_enabled::write(false).expect("a setting");
+        arena
+    }
 }
 
 #[test]
 fn defragmentation_returns_the_pages_of_removed_elements() {
     // Use a separate jemalloc arena, so that other tests do not affect the measurement.
-    let arena: u32 = b"arenas.create\0"[..].name().read().expect("an arena");
-    b"thread.arena\0"[..]
-        .name()
-        .write(arena)
-        .expect("it exists");
-    b"thread.tcache.enabled\0"[..]
-        .name()
-        .write(false)
-        .expect("a setting");
+    let arena = use_own_arena();
 
     for shape in [Shape::Hash, Shape::Set, Shape::SortedSet] {
         for keys in [1, 4000] {

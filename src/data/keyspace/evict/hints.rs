@@ -148,7 +148,7 @@ pub fn apply(keyspace: &mut Keyspace, batch: &Batch) {
 
     let by_database = batch.hints.chunk_by(|a, b| a.db == b.db);
     for hints in by_database.flat_map(|hints| hints.chunks(PREFETCH_LEN)) {
-        let hashes: SmallVec<[u64; PREFETCH_LEN]> = hints.iter().map(|hint| hint.hash).collect();
+        let hashes: SmallVec<u64, PREFETCH_LEN> = hints.iter().map(|hint| hint.hash).collect();
         keyspace.fetch(hints[0].db, &hashes);
 
         for hint in hints {

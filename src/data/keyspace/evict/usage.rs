@@ -4,7 +4,7 @@
 //! Invariant: the usage state only guides eviction. It is not written to the log or the store, and
 //! undoing a mutation does not restore it.
 
-use rand::Rng;
+use rand::RngExt;
 
 use super::estimator::{Estimate, Estimator, Model, Totals};
 use super::hints::Journal;
@@ -182,7 +182,7 @@ pub fn record_use(
     old_word: u32,
     now_ms: u64,
     settings: &Settings,
-    rng: &mut impl Rng,
+    rng: &mut impl RngExt,
 ) -> u32 {
     let mut word = old_word;
     if let Some(s3fifo) = &keyspace.usage.s3fifo {
@@ -209,7 +209,7 @@ pub fn record_replicated_use(
     (db, key): (u32, &[u8]),
     now_ms: u64,
     settings: &Settings,
-    rng: &mut impl Rng,
+    rng: &mut impl RngExt,
 ) {
     if settings.policy.is_lrm() {
         return record_modification(keyspace, db, key, now_ms);

@@ -20,14 +20,14 @@ pub fn extend(sum: u64, bytes: &[u8]) -> u64 {
 #[derive(Default)]
 pub(super) struct Checksum {
     sum: u64,
-    pending: SmallVec<[u8; PENDING_LEN_MAX]>,
+    pending: SmallVec<u8, PENDING_LEN_MAX>,
 }
 
 impl Checksum {
     #[inline]
     pub(super) fn add(&mut self, bytes: &[u8]) {
         if self.pending.len() + bytes.len() <= PENDING_LEN_MAX {
-            return self.pending.extend_from_slice(bytes);
+            return self.pending.extend_from_slice_copy(bytes);
         }
 
         self.sum = extend(self.value(), bytes);

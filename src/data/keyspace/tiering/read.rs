@@ -97,7 +97,7 @@ pub struct ColdKey {
     name: Small,
     expire_at: u64,
     /// The payload of the key's record.
-    payload: SmallVec<[u8; 32]>,
+    payload: SmallVec<u8, 32>,
     deltas: RowSet,
     limits: Limits,
 }

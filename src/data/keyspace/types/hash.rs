@@ -16,7 +16,7 @@ mod large;
 mod pack;
 mod pair;
 
-use rand::RngCore;
+use rand::Rng;
 
 use self::large::Large;
 use self::pack::Pack;
@@ -231,10 +231,7 @@ impl Hash {
     }
 
     /// A uniformly random field with its value and expiry time, or `None` if the hash is empty.
-    pub fn random_with_expiry(
-        &self,
-        rng: &mut (impl RngCore + ?Sized),
-    ) -> Option<(&[u8], &[u8], u64)> {
+    pub fn random_with_expiry(&self, rng: &mut (impl Rng + ?Sized)) -> Option<(&[u8], &[u8], u64)> {
         match &self.0 {
             Repr::Pack(pack) if pack.len() == 0 => None,
             Repr::Pack(pack) => pack.iter().nth(below(rng, pack.len())),

@@ -16,7 +16,7 @@
 //! scan. That holds whatever is inserted, removed, split or merged between two steps, and on any
 //! node, because the order depends only on the replicated seed.
 
-use rand::RngCore;
+use rand::Rng;
 use smallvec::SmallVec;
 
 use pontoon_common::background;
@@ -66,7 +66,7 @@ pub fn position(hash: u64) -> u64 {
 
 /// A random number in `0..bound`, uniform except for a bias of `bound / 2^64`. `bound` must not be
 /// 0.
-pub fn below(rng: &mut (impl RngCore + ?Sized), bound: usize) -> usize {
+pub fn below(rng: &mut (impl Rng + ?Sized), bound: usize) -> usize {
     ((u128::from(rng.next_u64()) * bound as u128) >> 64) as usize
 }
 
@@ -161,7 +161,7 @@ impl<T: Keyed> Table<T> {
     }
 
     /// A uniformly random item, or `None` if the table is empty.
-    pub(crate) fn random(&self, rng: &mut (impl RngCore + ?Sized)) -> Option<&T> {
+    pub(crate) fn random(&self, rng: &mut (impl Rng + ?Sized)) -> Option<&T> {
         self.raw.random(rng)
     }
 
@@ -323,9 +323,9 @@ impl<T> RawTable<T> {
     /// absent key the result is either nothing or another item. Memory is prefetched for all hashes
     /// together, so that the cache misses overlap.
     #[inline]
-    pub(crate) fn guess_each(&self, hashes: &[u64]) -> SmallVec<[Option<Place>; 16]> {
+    pub(crate) fn guess_each(&self, hashes: &[u64]) -> SmallVec<Option<Place>, 16> {
         if self.directory.is_empty() {
-            return SmallVec::from_elem(None, hashes.len());
+            return std::iter::repeat_n(None, hashes.len()).collect();
         }
 
         let bucket_of = |hash: u64| {
@@ -345,7 +345,7 @@ impl<T> RawTable<T> {
         }
 
         let mut places = SmallVec::new();
-        let mut items = SmallVec::<[&T; 16]>::new();
+        let mut items = SmallVec::<&T, 16>::new();
         for &hash in hashes {
             let (id, bucket) = bucket_of(hash);
             let index = bucket.index(hash as u16, |_| true);
@@ -565,7 +565,7 @@ impl<T> RawTable<T> {
         }
     }
 
-    pub(crate) fn random(&self, rng: &mut (impl RngCore + ?Sized)) -> Option<&T> {
+    pub(crate) fn random(&self, rng: &mut (impl Rng + ?Sized)) -> Option<&T> {
         if self.len == 0 {
             return None;
         }

@@ -158,7 +158,7 @@ fn remove<T>(v: &mut Vec<T>, at: usize) {
 mod tests {
     use std::collections::BTreeSet;
 
-    use rand::{Rng, SeedableRng, rngs::StdRng};
+    use rand::{RngExt, SeedableRng, rngs::StdRng};
 
     use super::IntSet;
 

@@ -6,7 +6,7 @@
 //! Invariants: members are unique. The encoding changes from intset to listpack or hash table, and
 //! from listpack to hash table, but never back.
 
-use rand::RngCore;
+use rand::Rng;
 
 use super::hash_table::{Table, below};
 use super::intset::IntSet;
@@ -177,7 +177,7 @@ impl Set {
     }
 
     /// A uniformly random member, or `None` if the set is empty.
-    pub fn random(&self, rng: &mut (impl RngCore + ?Sized)) -> Option<View<'_>> {
+    pub fn random(&self, rng: &mut (impl Rng + ?Sized)) -> Option<View<'_>> {
         if self.is_empty() {
             return None;
         }
@@ -298,7 +298,7 @@ impl<'a> Iterator for PackIter<'a> {
 mod tests {
     use std::collections::{BTreeSet, HashSet};
 
-    use rand::{Rng, SeedableRng, rngs::StdRng};
+    use rand::{RngExt, SeedableRng, rngs::StdRng};
 
     use super::*;
 

@@ -13,7 +13,7 @@
 use std::cmp::Ordering;
 use std::ops;
 
-use rand::RngCore;
+use rand::Rng;
 
 use super::btree::{CountedTree, Key, Leaf, Slot, Slots};
 use super::hash_table::{RawTable, below};
@@ -237,7 +237,7 @@ impl ZSet {
     }
 
     /// A uniformly random member and its score, or `None` if the set is empty.
-    pub fn random(&self, rng: &mut (impl RngCore + ?Sized)) -> Option<(&[u8], f64)> {
+    pub fn random(&self, rng: &mut (impl Rng + ?Sized)) -> Option<(&[u8], f64)> {
         if self.is_empty() {
             return None;
         }

@@ -14,7 +14,7 @@ pub struct Key {
 }
 
 /// The keys of a request; most have one.
-pub type Keys = SmallVec<[Key; 2]>;
+pub type Keys = SmallVec<Key, 2>;
 
 /// Finds the keys of a request by parsing it. The request has a valid arity, but may be malformed.
 pub type FindKeys = fn(Args<'_>, &mut Keys);

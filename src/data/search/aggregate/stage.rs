@@ -68,7 +68,7 @@ struct SortColumn {
 pub(super) struct Sorter {
     keys: Vec<SortColumn>,
     /// Each row comes after its keys and its arrival number, which breaks ties.
-    ranking: Ranking<(SmallVec<[SortKey; 2]>, usize, Row)>,
+    ranking: Ranking<(SmallVec<SortKey, 2>, usize, Row)>,
     arrivals: usize,
 }
 

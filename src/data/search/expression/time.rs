@@ -50,7 +50,8 @@ fn template<'a>(call: &'a Call<'_>) -> Result<&'a [u8], Error> {
 pub(super) fn format(call: &Call<'_>) -> Result<Value, Error> {
     let template = template(call)?;
     let time = call.values[0].to_number().and_then(timestamp);
-    let text = time.and_then(|time| strtime::format(template, &time.to_zoned(TimeZone::UTC)).ok());
+    let text = time
+        .and_then(|time| strtime::format(template, &time.to_zoned_datetime(TimeZone::UTC)).ok());
     Ok(text
         .filter(|text| !text.is_empty())
         .map_or(Value::Null, |text| Value::text(text.as_bytes())))

@@ -41,11 +41,11 @@ impl Quota {
 #[derive(Default)]
 pub(super) struct Input<'a> {
     /// Texts, or tags that are not split yet.
-    pub(super) strings: SmallVec<[&'a [u8]; 2]>,
+    pub(super) strings: SmallVec<&'a [u8], 2>,
     /// Whether the field is one string, as opposed to an array or a boolean.
     pub(super) is_string: bool,
     /// The keys of numbers or points.
-    pub(super) keys: SmallVec<[u64; 2]>,
+    pub(super) keys: SmallVec<u64, 2>,
     /// A hash's vector as it is stored, or a JSON document's vectors as little-endian `f32`.
     pub(super) blob: Cow<'a, [u8]>,
     pub(super) expire_at: u64,

@@ -45,7 +45,7 @@ impl TagIndex {
         field: &Field,
         quota: &mut Quota,
     ) -> Result<bool, Error> {
-        let mut tags: SmallVec<[Cow<'_, [u8]>; 4]> = SmallVec::new();
+        let mut tags: SmallVec<Cow<'_, [u8]>, 4> = SmallVec::new();
         for value in &input.strings {
             for tag in value.split(|&byte| Some(byte) == field.separator) {
                 quota.add_values(1)?;
@@ -74,7 +74,7 @@ impl TagIndex {
         let changed = previous.ne(tags.iter().map(|tag| &tag[..]));
         if changed {
             self.remove(id);
-            let terms: SmallVec<[u32; 4]> = tags
+            let terms: SmallVec<u32, 4> = tags
                 .iter()
                 .map(|tag| self.dictionary.add(tag, id).0)
                 .collect();

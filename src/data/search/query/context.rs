@@ -37,7 +37,7 @@ pub(crate) struct Context<'a> {
     pub(crate) returns_arrays: bool,
     pub(crate) observed_expiry: Cell<bool>,
     /// The documents to fetch together if any document is read.
-    pub(crate) upcoming: RefCell<SmallVec<[u32; READ_AHEAD]>>,
+    pub(crate) upcoming: RefCell<SmallVec<u32, READ_AHEAD>>,
 }
 
 impl<'a> Context<'a> {
@@ -78,7 +78,7 @@ impl<'a> Context<'a> {
         documents: RoaringBitmap,
     ) -> Result<RoaringBitmap, Error> {
         let expired = times.select(
-            &[0..=self.now_ms],
+            std::slice::from_ref(&(0..=self.now_ms)),
             |time| time <= self.now_ms,
             &documents,
             self.budget,
@@ -153,7 +153,7 @@ impl<'a> Context<'a> {
         if !upcoming.is_empty() {
             let keys = upcoming.into_iter().map(|id| documents.key(id));
             self.host
-                .prefetch(&keys.collect::<SmallVec<[_; READ_AHEAD]>>());
+                .prefetch(&keys.collect::<SmallVec<_, READ_AHEAD>>());
         }
 
         let key = documents.key(id);

@@ -108,7 +108,7 @@ fn matches_pieces(mut pieces: &[Piece], mut text: &[u8], budget: &Budget) -> Res
 
 /// Whether the Levenshtein distance is at most `edits`.
 fn is_within_edits(word: &[char], text: &str, edits: usize) -> bool {
-    let mut row: SmallVec<[usize; 32]> = (0..=word.len()).collect();
+    let mut row: SmallVec<usize, 32> = (0..=word.len()).collect();
     let row = &mut row[..];
 
     for character in text.chars() {

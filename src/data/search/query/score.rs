@@ -227,7 +227,7 @@ impl<'a> Scoring<'a> {
     }
 
     fn terms(&self, terms: &Terms, profile: &Profile) -> Result<f64, Error> {
-        let mut expansions = SmallVec::<[f64; 8]>::new();
+        let mut expansions = SmallVec::<f64, 8>::new();
         let mut frequencies = [0.0; WORD_ROLES.len()];
         terms.each_hit(profile.id, self.context, |field, role, tokens| {
             let frequency = tokens.len() as f64 * self.context.index.schema.fields[field].weight;

@@ -6,7 +6,7 @@ use anyhow::{Context, bail, ensure};
 use object_store::ObjectStoreExt;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use super::Fault;
 use super::oracle::{self, Health, Truth, Write};

@@ -4,7 +4,7 @@
 //! node derives its state. The log of denied requests is local to the node.
 
 use bytes::Bytes;
-use rand::RngCore;
+use rand::Rng;
 
 use pontoon_engine::command::acl::{self, Denied, Dialect, Selector, User};
 use pontoon_engine::command::help;

@@ -228,7 +228,7 @@ fn parse_set(
     }
 
     let mut chosen: Vec<(&'static Parameter, &str, &[u8])> = Vec::new();
-    for pair in args[2..].chunks_exact(2) {
+    for pair in args[2..].as_chunks::<2>().0 {
         let given = quoted(pair[0]);
         let Some(parameter) = table::by_name(pair[0]) else {
             return Err(CommandError::text(format!(

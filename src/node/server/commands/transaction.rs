@@ -87,7 +87,7 @@ fn exec(exec: &mut Exec<'_>, _: Args<'_>, out: &mut ReplyBuffer) -> Result<(), C
     let savepoint = exec.core.savepoint();
 
     for command in &multi.queue {
-        let args: SmallVec<[&[u8]; 16]> = command.iter().map(|a| &a[..]).collect();
+        let args: SmallVec<&[u8], 16> = command.iter().map(|a| &a[..]).collect();
         let spec = table::resolve(&args).ok();
         let Some(spec) = spec else { continue };
 

@@ -305,7 +305,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
         let subscriptions_version = self.session.subscriptions.version;
         let result = {
             // Fill the vector in place, because `collect` would copy its whole inline array.
-            let mut args = SmallVec::<[&[u8]; 16]>::new();
+            let mut args = SmallVec::<&[u8], 16>::new();
             args.extend(requests.words(&self.input[turn.consumed..]));
             if args.is_empty() {
                 self.session.attempts.is_further_part = true;

@@ -29,8 +29,8 @@ const KEY_LEN_MAX: usize = 256;
 /// A group of consecutive requests that were parsed ahead.
 #[derive(Default)]
 pub(super) struct Pipeline {
-    requests: SmallVec<[ParsedRequest; REQUESTS_MAX]>,
-    spans: SmallVec<[Span; 4 * REQUESTS_MAX]>,
+    requests: SmallVec<ParsedRequest, REQUESTS_MAX>,
+    spans: SmallVec<Span, { 4 * REQUESTS_MAX }>,
     /// One prefetch hint for each request that has a `key`.
     hints: Hints,
     /// The index of the running request.
@@ -40,7 +40,7 @@ pub(super) struct Pipeline {
     /// The requests were parsed by [`Pipeline::parse`], and none has run yet.
     is_fresh: bool,
     /// What the router has found out about each request, if the client has a router.
-    targets: SmallVec<[Option<Target>; REQUESTS_MAX]>,
+    targets: SmallVec<Option<Target>, REQUESTS_MAX>,
     /// The client has a router, so a whole turn is parsed before the engine's lock is taken.
     pub(super) is_routing: bool,
     /// [`Pipeline::find_targets`] has found that every request can be forwarded to another shard.
@@ -175,7 +175,7 @@ impl Pipeline {
     /// Finds the slots of the parsed requests, with which `buffer` starts.
     pub(super) fn find_targets(&mut self, router: &Router, mut buffer: &[u8]) {
         self.are_all_remote = true;
-        let mut args = SmallVec::<[&[u8]; 16]>::new();
+        let mut args = SmallVec::<&[u8], 16>::new();
         for request in &mut self.requests {
             let (bytes, rest) = buffer.split_at(request.len);
             buffer = rest;
@@ -258,7 +258,7 @@ impl Pipeline {
     pub(super) fn following<'b>(
         &'b self,
         buffer: &'b [u8],
-    ) -> impl Iterator<Item = SmallVec<[&'b [u8]; 4]>> {
+    ) -> impl Iterator<Item = SmallVec<&'b [u8], 4>> {
         let mut at = self.len();
         self.requests[self.current + 1..]
             .iter()

@@ -33,7 +33,7 @@ const LONE_REQUEST_LEN_MAX: usize = 512;
 
 thread_local! {
     /// The hashes of the keys in database 0 that this thread's connections are about to use.
-    static ANNOUNCED: RefCell<SmallVec<[u64; 4 * GROUP_LEN]>> = RefCell::default();
+    static ANNOUNCED: RefCell<SmallVec<u64, { 4 * GROUP_LEN }>> = RefCell::default();
 }
 
 /// What a shared turn has left of the parsed requests.
@@ -67,7 +67,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
             && let Some((seed, key)) = self.seed.zip(peek_key(&self.input))
         {
             ANNOUNCED.with_borrow_mut(|hashes| {
-                if hashes.len() < hashes.inline_size() {
+                if hashes.len() < hashes.capacity() {
                     hashes.push(seed.hash(key));
                 }
             });
@@ -207,7 +207,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
 
         let hint = requests.take_hint();
         // Fill the vector in place, because `collect` would copy its whole inline array.
-        let mut args = SmallVec::<[&[u8]; 16]>::new();
+        let mut args = SmallVec::<&[u8], 16>::new();
         args.extend(requests.words(&self.input[at..]));
         let spec = args.first().and_then(|name| finder.find(server, name));
         let Some(spec) = spec.filter(|_| requests.len() <= REQUEST_LEN_MAX) else {

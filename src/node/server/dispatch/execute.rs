@@ -661,7 +661,7 @@ pub(crate) fn count_unblocked(
         && let [args @ .., _round] = &ran.args[..]
         && search::is_round(session, command.spec())
     {
-        let args: SmallVec<[&[u8]; 8]> = args.iter().map(|arg| &arg[..]).collect();
+        let args: SmallVec<&[u8], 8> = args.iter().map(|arg| &arg[..]).collect();
         return log_if_slow(server, core, session, command.spec(), &args, ran.took);
     }
 
@@ -684,7 +684,7 @@ pub(crate) fn count_unblocked(
         return tally::count(server, spec, elapsed, error.is_some());
     };
 
-    let args: SmallVec<[&[u8]; 8]> = ran.args.iter().map(|a| &a[..]).collect();
+    let args: SmallVec<&[u8], 8> = ran.args.iter().map(|a| &a[..]).collect();
     if let Some(denied) = ran.denied {
         server.counters.calls.count_rejected(spec);
         authorize::log_denied_command(server, core, session, spec, &args, denied);

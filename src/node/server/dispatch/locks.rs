@@ -70,7 +70,7 @@ impl Request<'_> {
                     .map(|(_, key)| (&key[..], Mode::Shared)),
             );
             for command in &multi.queue {
-                let args: SmallVec<[&[u8]; 16]> = command.iter().map(|arg| &arg[..]).collect();
+                let args: SmallVec<&[u8], 16> = command.iter().map(|arg| &arg[..]).collect();
                 if let Ok(spec) = table::resolve(&args) {
                     keys.extend(queue::keys_of(spec, &args));
                     purpose = purpose.max(purpose_of(spec));

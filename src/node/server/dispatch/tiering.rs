@@ -28,7 +28,7 @@ const DISK_RETRY_INTERVAL: Duration = Duration::from_millis(50);
 /// The largest queue of a transaction that may still finish on a disk that has just filled up.
 const FINISHING_TRANSACTION_BYTES_MAX: usize = 256 * 1024;
 
-pub(crate) type NamedKeys<'a> = SmallVec<[NamedKey<'a>; 4]>;
+pub(crate) type NamedKeys<'a> = SmallVec<NamedKey<'a>, 4>;
 
 impl Request<'_> {
     /// The state of the disk that applies to this request.
@@ -111,7 +111,7 @@ fn after(delay: Duration) -> Instant {
 fn queued_keys(multi: &Multi, mut db: u32) -> NamedKeys<'_> {
     let mut keys = NamedKeys::new();
     for command in &multi.queue {
-        let args: SmallVec<[&[u8]; 16]> = command.iter().map(|arg| &arg[..]).collect();
+        let args: SmallVec<&[u8], 16> = command.iter().map(|arg| &arg[..]).collect();
         match table::resolve(&args) {
             Ok(spec) if spec.control == Control::Select => {
                 let selected = parse_u64(args[1]).and_then(|number| number.try_into().ok());

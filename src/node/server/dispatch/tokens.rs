@@ -47,7 +47,7 @@ impl Request<'_> {
         let is_first = start.is_none();
         let is_in_time = now < *start.get_or_insert(now) + PARSE_TIMEOUT;
 
-        let pairs = self.args.chunks_exact(2).skip(1);
+        let pairs = self.args.as_chunks::<2>().0.iter().skip(1);
         let pending = pairs.filter(|pair| documents::is_pending(pair[0], pair[1], is_first));
         let is_merging = self
             .server

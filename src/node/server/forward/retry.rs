@@ -87,7 +87,7 @@ impl BlockedRead {
     /// Encodes the request with its BLOCK timeout reduced to the time that remains at `now`.
     pub(super) fn request(mut self, now: Instant) -> Vec<u8> {
         // Every option before STREAMS has one value.
-        let options = self.args[1..].chunks_exact_mut(2);
+        let options = self.args[1..].as_chunks_mut::<2>().0.iter_mut();
         for option in options.take_while(|option| !is(&option[0], "streams")) {
             if is(&option[0], "block")
                 && let Ok(timeout @ 1..) = blocking::timeout_ms(&option[1])

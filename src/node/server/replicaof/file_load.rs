@@ -178,7 +178,7 @@ impl FileLoader<'_> {
         }
 
         rewrite(words);
-        let args: SmallVec<[&[u8]; 8]> = words.iter().map(Vec::as_slice).collect();
+        let args: SmallVec<&[u8], 8> = words.iter().map(Vec::as_slice).collect();
         let Some(spec) = replicated_spec(&args) else {
             let name = args[0].escape_ascii().to_string();
             return Ok(match table::resolve(&args) {

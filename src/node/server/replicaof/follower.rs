@@ -453,7 +453,7 @@ impl Follower {
             return Ok(());
         }
 
-        let args: SmallVec<[&[u8]; 8]> = change.words.iter().map(Vec::as_slice).collect();
+        let args: SmallVec<&[u8], 8> = change.words.iter().map(Vec::as_slice).collect();
         let mut out = ReplyBuffer::new(Proto::Resp2);
         self.session.db = change.db;
         let reason = match spec_of(change) {
@@ -558,7 +558,7 @@ fn put_row(core: &mut EngineState, name: &[u8], value: &[u8]) -> anyhow::Result<
 /// Looks up a change's command in the command table. Returns `None` if the command is unknown, has
 /// the wrong number of arguments, or is not one that Redis sends to its replicas.
 fn spec_of(change: &Change) -> Option<&'static Spec> {
-    let args: SmallVec<[&[u8]; 8]> = change.words.iter().map(Vec::as_slice).collect();
+    let args: SmallVec<&[u8], 8> = change.words.iter().map(Vec::as_slice).collect();
     (!args.is_empty()).then(|| replicated_spec(&args))?
 }
 

@@ -171,7 +171,7 @@ fn replconf(
     if args.len().is_multiple_of(2) {
         return Err(CommandError::SYNTAX);
     }
-    for pair in args[1..].chunks_exact(2) {
+    for pair in args[1..].as_chunks::<2>().0 {
         match pair[0] {
             word if args::is(word, "listening-port") => {
                 let port = args::int_between(pair[1], 0, i64::from(u16::MAX))?;

@@ -72,7 +72,7 @@ struct Permit<'a>(&'a AtomicUsize);
 impl Permit<'_> {
     fn take(count: &AtomicUsize, max: usize) -> Option<Permit<'_>> {
         let more = |count: usize| (count < max).then_some(count + 1);
-        let taken = count.fetch_update(AcqRel, Acquire, more);
+        let taken = count.try_update(AcqRel, Acquire, more);
         taken.ok().map(|_| Permit(count))
     }
 }

@@ -178,7 +178,7 @@ fn store_script(
 }
 
 /// Returns the SHA-1s of the stored scripts to evict, to make room for a new script of `len` bytes.
-fn eviction_victims(system: &System, sha: &[u8], len: usize) -> SmallVec<[Vec<u8>; 1]> {
+fn eviction_victims(system: &System, sha: &[u8], len: usize) -> SmallVec<Vec<u8>, 1> {
     let (mut count, mut bytes) = system.table(Table::Scripts).size();
     let bytes_max = if memory::recently_free() < 2 * script_share() {
         bytes.clamp(script_share(), SCRIPTS_BYTES_MAX)

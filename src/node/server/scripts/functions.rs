@@ -249,7 +249,7 @@ fn list(exec: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<()
 
     with_vm(exec, |vm| {
         let matches = |name: &[u8]| pattern.is_none_or(|p| glob::matches_nocase(p, name));
-        let libraries: SmallVec<[_; 16]> = vm
+        let libraries: SmallVec<_, 16> = vm
             .libraries()
             .iter()
             .filter(|(name, _)| matches(name))

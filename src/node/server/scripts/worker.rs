@@ -116,7 +116,7 @@ pub(crate) fn run(
 
     core.tick();
     session.execution.script_deadline = Some(Instant::now() + SCRIPT_RUN_MAX);
-    let args: SmallVec<[&[u8]; 16]> = args.iter().map(|a| &a[..]).collect();
+    let args: SmallVec<&[u8], 16> = args.iter().map(|a| &a[..]).collect();
     let mut out = ReplyBuffer::new(proto).budgeted();
     let result = dispatch::run(server, &mut core, session, &args, &mut out);
     session.execution.script_deadline = None;

@@ -196,7 +196,7 @@ pub(super) fn install(core: &mut EngineState, reply: &Value) -> anyhow::Result<V
     );
 
     for (table, words) in debug::RULE_TABLES.into_iter().zip([users, settings]) {
-        let pairs = words.chunks_exact(2);
+        let pairs = words.as_chunks::<2>().0.iter();
         let entries = pairs.map(|pair| pair[0].as_bytes().zip(pair[1].as_bytes()));
         let entries: Option<_> = entries.collect();
         let entries = entries.with_context(|| format!("shard {HOLDER} sent malformed rules"))?;

@@ -75,7 +75,7 @@ pub(crate) fn each_command(
     };
 
     for command in queue {
-        let args: SmallVec<[&[u8]; 16]> = command.iter().map(|arg| &arg[..]).collect();
+        let args: SmallVec<&[u8], 16> = command.iter().map(|arg| &arg[..]).collect();
         if let Ok(spec) = table::resolve(&args) {
             visit(spec, &args);
         }

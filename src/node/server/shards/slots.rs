@@ -95,16 +95,16 @@ pub(crate) fn of_keys<'a>(spec: &Spec, args: Args<'a>) -> impl Iterator<Item = u
 /// Returns the slot of a transaction's commands, if they have keys.
 pub(crate) fn of_queue(queue: &[Vec<Bytes>]) -> Result<Option<u16>, CommandError> {
     single(queue.iter().flat_map(|command| {
-        let args: SmallVec<[&[u8]; 16]> = command.iter().map(|arg| &arg[..]).collect();
+        let args: SmallVec<&[u8], 16> = command.iter().map(|arg| &arg[..]).collect();
         let spec = table::resolve(&args).into_iter();
         spec.flat_map(|spec| of_keys(spec, &args))
-            .collect::<SmallVec<[u16; 8]>>()
+            .collect::<SmallVec<u16, 8>>()
     }))
 }
 
 /// The slots of a plain client's request. EXEC has those of its commands, and of the keys that this
 /// session watches. Channels have none, because every shard gets every message.
-pub(crate) fn of_request(session: &Session, spec: &Spec, args: Args<'_>) -> SmallVec<[u16; 8]> {
+pub(crate) fn of_request(session: &Session, spec: &Spec, args: Args<'_>) -> SmallVec<u16, 8> {
     let mut slots = SmallVec::new();
     each_command(session, spec, args, |spec, args| {
         slots.extend(
@@ -439,7 +439,7 @@ impl Request<'_> {
         Err(Stop::Retry(result).into())
     }
 
-    fn slots(&self) -> SmallVec<[u16; 8]> {
+    fn slots(&self) -> SmallVec<u16, 8> {
         of_request(self.session, self.spec, self.args)
     }
 

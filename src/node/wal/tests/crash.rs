@@ -4,7 +4,7 @@
 
 use super::*;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 /// The expected contents of the log.
 #[derive(Clone, Default, PartialEq)]

@@ -8,7 +8,7 @@
 use std::path::{Path, PathBuf};
 
 use anyhow::{anyhow, bail, ensure};
-use rand::Rng;
+use rand::RngExt;
 use serde_json::json;
 
 use pontoon_backup::rules::{Replacement, Report, SavedRules};

@@ -196,8 +196,8 @@ impl Prober {
                 let is_starting = has_log && is_empty(&reply.status);
                 Answer {
                     host,
-                    status: Some(reply.status)
-                        .filter(|_| !is_starting)
+                    status: (!is_starting)
+                        .then_some(reply.status)
                         .context("it is starting"),
                     note: reply.note,
                     address: Some(reply.address),

@@ -214,7 +214,7 @@ impl Agreement {
         let is_complete = has_majority && (command == AclCommand::Save || differing.is_empty());
         self.reviewed = None;
         let has_effect = is_complete || command == AclCommand::Save;
-        let is_primary = self.review(Some(command).filter(|_| has_effect)).await?;
+        let is_primary = self.review(has_effect.then_some(command)).await?;
         ensure!(is_primary, "this member is no longer the primary");
         self.wait_for_commit().await?;
 

@@ -1,7 +1,7 @@
 //! Compares the service with the imported data: all key counts, and a sample of the values.
 
 use anyhow::{Context, bail};
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::SmallRng;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 

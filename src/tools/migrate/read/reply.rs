@@ -67,7 +67,7 @@ pub(crate) fn text(reply: &Value) -> String {
 
 /// Looks up `name` in a reply that is an array of alternating names and values.
 pub(crate) fn field<'v>(pairs: &'v Value, name: &str) -> Option<&'v Value> {
-    let mut pairs = pairs.as_slice()?.chunks_exact(2);
+    let mut pairs = pairs.as_slice()?.as_chunks::<2>().0.iter();
     let pair = pairs.find(|pair| pair[0].as_bytes() == Some(name.as_bytes()))?;
     Some(&pair[1])
 }

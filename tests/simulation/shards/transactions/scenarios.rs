@@ -7,7 +7,7 @@
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
-use rand::Rng;
+use rand::RngExt;
 use tokio::task::JoinHandle;
 
 use super::bank::{Bank, Method, Operation};

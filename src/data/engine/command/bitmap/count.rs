@@ -155,12 +155,12 @@ fn count(bytes: &[u8], range: Range<usize>) -> u64 {
         return 0;
     }
     let (head, middle, tail) = split(bytes, range);
-    let mut words = middle.chunks_exact(8);
+    let (words, rest) = middle.as_chunks::<8>();
     let whole: u64 = words
-        .by_ref()
-        .map(|w| u64::from(word(w).count_ones()))
+        .iter()
+        .map(|w| u64::from(u64::from_ne_bytes(*w).count_ones()))
         .sum();
-    let rest: u32 = words.remainder().iter().map(|b| b.count_ones()).sum();
+    let rest: u32 = rest.iter().map(|b| b.count_ones()).sum();
     whole + u64::from(rest + head.count_ones() + tail.count_ones())
 }
 
@@ -191,8 +191,10 @@ fn find(bytes: &[u8], range: Range<usize>, bit: bool) -> Option<usize> {
         let inner = bytes.get(first + 1..last)?;
         // Skip whole words first, because the match may be far away.
         let words = inner
-            .chunks_exact(8)
-            .take_while(|w| word(w) == no_match)
+            .as_chunks::<8>()
+            .0
+            .iter()
+            .take_while(|&&w| u64::from_ne_bytes(w) == no_match)
             .count();
         let at = inner[words * 8..].iter().position(|&b| normalize(b) != 0)?;
         search_byte(first + 1 + words * 8 + at)
@@ -201,8 +203,4 @@ fn find(bytes: &[u8], range: Range<usize>, bit: bool) -> Option<usize> {
     search_byte(first)
         .or_else(middle)
         .or_else(|| search_byte(last))
-}
-
-fn word(bytes: &[u8]) -> u64 {
-    u64::from_ne_bytes(bytes.try_into().expect("a chunk of eight bytes"))
 }

@@ -8,7 +8,7 @@
 
 use std::sync::Arc;
 
-use rand::Rng;
+use rand::RngExt;
 
 use pontoon_common::memory::{self, STEP};
 use pontoon_keyspace::mutation::Mutation;

@@ -221,7 +221,7 @@ pub(super) fn restore(
     used((db, key), options.idle_seconds, options.freq, ctx);
     ctx.notify(notify::GENERIC, "restore", key);
     if ctx.record.on && (is_newer || rdb_version > target::REDIS_5) {
-        let relative_expiry = Some(expire_at).filter(|_| ttl != 0 && !options.absolute);
+        let relative_expiry = (ttl != 0 && !options.absolute).then_some(expire_at);
         propagate_portably(ctx, args, value.view(), relative_expiry);
     }
 

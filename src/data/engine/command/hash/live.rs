@@ -4,7 +4,7 @@
 
 use std::borrow::Cow;
 
-use rand::RngCore;
+use rand::Rng;
 
 use pontoon_keyspace::types::hash_table::below;
 use pontoon_keyspace::types::{Hash, Limits};
@@ -103,7 +103,7 @@ impl<'a> LiveHash<'a> {
     }
 
     /// Returns a uniformly random unexpired field and its value.
-    pub(crate) fn random(self, rng: &mut impl RngCore) -> Option<(&'a [u8], &'a [u8])> {
+    pub(crate) fn random(self, rng: &mut impl Rng) -> Option<(&'a [u8], &'a [u8])> {
         // Draw random fields until one is unexpired. A draw costs as much as iterating over several
         // fields, so limit the attempts and then fall back to iterating.
         for _ in 0..=self.hash.len() / 8 {

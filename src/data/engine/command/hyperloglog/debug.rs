@@ -1,6 +1,6 @@
 //! PFDEBUG and PFSELFTEST: inspection of a HyperLogLog, and a test of the estimator.
 
-use rand::Rng;
+use rand::RngExt;
 
 use pontoon_resp::ReplyBuffer;
 

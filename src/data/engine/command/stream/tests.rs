@@ -4,7 +4,7 @@
 mod redis_8;
 
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use crate::command::testing::Shell;
 

@@ -328,7 +328,7 @@ pub(crate) fn msetnx(
     out: &mut ReplyBuffer,
 ) -> Result<(), CommandError> {
     let pairs = pairs("msetnx", args)?;
-    for pair in pairs.chunks_exact(2) {
+    for pair in pairs.as_chunks::<2>().0 {
         if ctx.find_write(pair[0]).is_some() {
             out.int(0);
             return Ok(());
@@ -381,14 +381,14 @@ pub(super) fn msetex(
     // An invalid expiry is reported even if the condition fails.
     expiry_option.resolve(ctx, "msetex")?;
     let fails =
-        |pair: &[&[u8]]| ctx.find_write(pair[0]).is_some() != (condition == Condition::Present);
-    if condition != Condition::Always && pairs.chunks_exact(2).any(fails) {
+        |[key, _]: &[&[u8]; 2]| ctx.find_write(key).is_some() != (condition == Condition::Present);
+    if condition != Condition::Always && pairs.as_chunks::<2>().0.iter().any(fails) {
         out.int(0);
         return Ok(());
     }
 
     ctx.propagate_changes();
-    for pair in pairs.chunks_exact(2) {
+    for pair in pairs.as_chunks::<2>().0 {
         let mut set = SetRequest::new("msetex", pair[0], pair[1]);
         set.expiry_option = expiry_option;
         set.run(ctx, out)?;
@@ -408,7 +408,7 @@ fn set_all(ctx: &mut Ctx<'_>, pairs: Args<'_>) -> Result<(), CommandError> {
     let mut hints = Hints::default();
     for group in pairs.chunks(2 * GROUP_LEN) {
         hints.prefetch(ctx.ks, ctx.db, group.iter().copied().step_by(2));
-        for pair in group.chunks_exact(2) {
+        for pair in group.as_chunks::<2>().0 {
             hints.use_next(ctx.ks, pair[0]);
             ctx.find_write(pair[0]);
             ctx.set_string(pair[0], pair[1], 0)?;

@@ -8,7 +8,7 @@
 use std::hash::{BuildHasher, RandomState};
 
 use hashbrown::HashTable;
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::SmallRng;
 
 use pontoon_keyspace::types::Small;

@@ -95,9 +95,11 @@ fn parse_and_add(
     options.check(rest.len() / 2)?;
 
     let pairs = rest
-        .chunks_exact(2)
+        .as_chunks::<2>()
+        .0
+        .iter()
         .map(|pair| Ok((float(pair[0])?, pair[1])))
-        .collect::<Result<SmallVec<[(f64, &[u8]); 4]>, CommandError>>()?;
+        .collect::<Result<SmallVec<(f64, &[u8]), 4>, CommandError>>()?;
     add(ctx, args[1], options, &pairs, out)
 }
 

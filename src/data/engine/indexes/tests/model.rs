@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use rand::rngs::SmallRng;
 use rand::seq::IndexedRandom;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use pontoon_json::{Node, Path, View};
 use pontoon_keyspace::KeyRef;

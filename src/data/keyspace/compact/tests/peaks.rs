@@ -2,7 +2,7 @@
 //! create and remove large values, on a primary and on a standby.
 
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use super::{Element, SHAPES, Shape, allocated, apply, empty};
 use crate::mutation::Mutation;

@@ -3,7 +3,7 @@
 
 use pontoon_common::limits::MEMORY_BASE;
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use crate::evict::estimator::SAMPLE_KEYS_MAX;
 use crate::evict::hints::{self, Cursor};

@@ -10,7 +10,7 @@
 //! each bucket's node and of its ancestors are always up to date. Nodes below a bucket's node are
 //! stale and never read.
 
-use smallvec::{SmallVec, smallvec};
+use smallvec::SmallVec;
 
 use super::pair::Pair;
 use crate::types::hash_table::Table;
@@ -176,7 +176,7 @@ impl ExpiryIndex {
         table: &'a Table<Pair>,
         now_ms: u64,
     ) -> impl Iterator<Item = &'a [Pair]> {
-        let mut stack: SmallVec<[usize; 32]> = smallvec![ROOT];
+        let mut stack: SmallVec<usize, 32> = SmallVec::from([ROOT]);
         std::iter::from_fn(move || {
             loop {
                 let node = stack.pop()?;
@@ -202,7 +202,7 @@ impl ExpiryIndex {
         now_ms: u64,
         mut buckets_max: usize,
     ) -> usize {
-        let mut stack: SmallVec<[usize; 32]> = smallvec![ROOT];
+        let mut stack: SmallVec<usize, 32> = SmallVec::from([ROOT]);
         let mut count = 0;
 
         while buckets_max > 0

@@ -4,7 +4,7 @@ mod expiry;
 
 use std::collections::{BTreeMap, HashSet};
 
-use rand::{Rng, SeedableRng, rngs::StdRng};
+use rand::{RngExt, SeedableRng, rngs::StdRng};
 
 use super::*;
 use crate::types::alloc_size;

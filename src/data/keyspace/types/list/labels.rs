@@ -10,7 +10,7 @@
 
 use std::collections::VecDeque;
 
-use smallvec::{SmallVec, smallvec};
+use smallvec::SmallVec;
 
 use crate::types::size::alloc_size;
 
@@ -25,8 +25,8 @@ const BLOCK_RUNS_MAX: usize = 16;
 /// Two neighbouring blocks of at most this many bytes together are merged.
 const MERGE_BYTES_MAX: usize = 48;
 
-type Runs = SmallVec<[Run; BLOCK_RUNS_MAX + 4]>;
-type Encoded = SmallVec<[u8; 256]>;
+type Runs = SmallVec<Run, { BLOCK_RUNS_MAX + 4 }>;
+type Encoded = SmallVec<u8, 256>;
 
 #[derive(Debug, Clone, Copy)]
 struct Run {
@@ -225,7 +225,7 @@ impl Labels {
     /// receives the decoded runs and `i` relative to the start of the block.
     fn edit(&mut self, i: usize, change: impl FnOnce(&mut Runs, usize)) {
         let (b, start) = self.locate(i);
-        let mut runs: Runs = smallvec![];
+        let mut runs: Runs = SmallVec::new();
         let mut old = 0;
         let mut bytes = 0;
         for block in self.blocks.range(b..).take(2) {

@@ -98,7 +98,7 @@ impl Topology {
 
         let shard = Shard {
             name: derive_name(&view.cluster_id, "shard"),
-            slots: vec![0..=slot::COUNT - 1],
+            slots: std::iter::once(0..=slot::COUNT - 1).collect(),
             nodes: members.iter().map(node).collect(),
             is_available: view.leader.is_some(),
         };

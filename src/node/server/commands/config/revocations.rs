@@ -84,7 +84,7 @@ impl Change {
 /// With `starts`, another thread then computes it.
 pub(crate) fn is_pending(core: &EngineState, args: Args<'_>, starts: bool) -> bool {
     let value_of = |name: &str| {
-        let mut pairs = args.chunks_exact(2).skip(1);
+        let mut pairs = args.as_chunks::<2>().0.iter().skip(1);
         let value = pairs.find(|pair| pair[0].eq_ignore_ascii_case(name.as_bytes()))?[1];
         if name == CLIENT_CRL {
             return stored_text(value, Format::RevocationLists).ok();

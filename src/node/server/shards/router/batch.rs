@@ -111,7 +111,7 @@ impl Router {
         };
         let mut changes = 0;
         let mut last_shard = None;
-        let mut waking = SmallVec::<[Target; 8]>::new();
+        let mut waking = SmallVec::<Target, 8>::new();
         for (target, len) in requests {
             let writes = target.spec.has(Flags::WRITE);
             let reads = target.spec.has(Flags::READONLY) && !target.spec.has(Flags::MAY_REPLICATE);

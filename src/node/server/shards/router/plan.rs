@@ -1,7 +1,7 @@
 //! Divides a plain client's request into the parts that single shards run.
 
 use bytes::{Bytes, BytesMut};
-use smallvec::{SmallVec, smallvec};
+use smallvec::SmallVec;
 
 use pontoon_engine::command::table::{Flags, Merge, Properties, Routing, Spec};
 use pontoon_engine::command::{Args, blocking, scan};
@@ -23,7 +23,7 @@ const VERSION_MASK: u64 = (SERVICE_CURSORS.start >> VERSION_SHIFT) - 1;
 const FLUSH_OVERTAKEN: &str =
     "TRYAGAIN slots have moved during the flush, so it has deleted only some keys";
 
-pub(super) type Parts = SmallVec<[Part; 1]>;
+pub(super) type Parts = SmallVec<Part, 1>;
 
 /// What one shard runs of a request.
 pub(super) struct Part {
@@ -202,7 +202,7 @@ impl Plan {
     pub(super) fn parts(&self, map: &SlotMap) -> Parts {
         match self {
             Plan::Slot { slot, skips, .. } => {
-                smallvec![Part::new(map.owner(*slot), Vec::new(), *skips)]
+                SmallVec::from([Part::new(map.owner(*slot), Vec::new(), *skips)])
             }
             Plan::Split { args, split, .. } => self.split(split.keys(args), map),
             Plan::All { .. } => {
@@ -211,7 +211,7 @@ impl Plan {
                     .map(|shard| Part::new(shard, Vec::new(), 0))
                     .collect()
             }
-            Plan::Scan { args } => smallvec![scan_part(args, map)],
+            Plan::Scan { args } => SmallVec::from([scan_part(args, map)]),
         }
     }
 

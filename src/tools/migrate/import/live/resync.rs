@@ -73,7 +73,7 @@ impl Snapshot {
             bail!("cannot read keys from the source: {error}");
         }
 
-        let key = |(name, replies): (KeyName, &[Value])| {
+        let key = |(name, replies): (KeyName, &[Value; 3])| {
             let expiry = replies[2].as_int().and_then(|ms| u64::try_from(ms).ok());
             let dump = replies[1].as_bytes().map(<[u8]>::to_vec);
             (name, dump, expiry.map_or(0, |ms| base + ms))
@@ -82,7 +82,7 @@ impl Snapshot {
             offset: Info::new(info).offset(stream_id)?,
             keys: names
                 .into_iter()
-                .zip(results.chunks_exact(3))
+                .zip(results.as_chunks::<3>().0)
                 .map(key)
                 .collect(),
         })
