@@ -38,6 +38,10 @@ def redis_js(directory):
     for test in directory.glob("pkg/commands/search/*.test.ts"):
         test.unlink()
 
+    # Without `await`, Bun 1.5 lets a test stop its mock server before these assertions finish.
+    http = directory / "pkg/http.test.ts"
+    http.write_text(http.read_text().replace("  expect(redis.get(", "  await expect(redis.get("))
+
     modules = node_modules("upstash-suite")
     (directory / "node_modules").symlink_to(modules)
     bun = min(modules.glob("@oven/*/bin/bun"))

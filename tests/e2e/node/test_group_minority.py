@@ -73,7 +73,7 @@ def test_the_subscribers_of_three_drivers_recover(group, stack, tmp_path, restar
     def subscribers():
         return member.client().pubsub_numsub("news")[0][1]
 
-    wait_for("three subscribers", lambda: subscribers() == 3)
+    wait_for("five subscribers", lambda: subscribers() == 5)
     stop_all([primary, other])
     if restarts:
         member.stop()
@@ -86,11 +86,11 @@ def test_the_subscribers_of_three_drivers_recover(group, stack, tmp_path, restar
 
     primary.start()
     other.start()
-    wait_for("three subscribers", lambda: node.poll() is not None or subscribers() == 3)
+    wait_for("five subscribers", lambda: node.poll() is not None or subscribers() == 5)
     assert node.poll() is None
-    assert member.client().publish("news", "healed") == 3
+    assert member.client().publish("news", "healed") == 5
     assert message.result(30)["data"] == b"healed"
-    expected = {"ioredis healed", "node-redis healed"}
+    expected = {f"{driver} RESP{n} healed" for driver in ("ioredis", "node-redis") for n in (2, 3)}
     wait_for("the messages", lambda: set(heard.read_text().splitlines()) == expected)
 
 

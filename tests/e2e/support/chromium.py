@@ -16,8 +16,8 @@ from selenium.webdriver.support.select import Select
 
 from harness import CACHE, wait_for
 
-NODE_PACKAGES = ["axe-core@4.14.1", "ioredis@5.9.2", "oidc-provider@8.8.1", "redis@5.9.0"]
-NODE_PACKAGES += ["socket.io@4.8.1", "socket.io-client@4.8.1", "@socket.io/redis-adapter@8.3.0"]
+NODE_PACKAGES = ["axe-core@4.14.2", "ioredis@6.2.0", "oidc-provider@9.17.0", "redis@6.4.0"]
+NODE_PACKAGES += ["socket.io@4.8.4", "socket.io-client@4.8.4", "@socket.io/redis-adapter@8.3.0"]
 # The first is Chromium without its windows and menus, which take over half of the CPU time. It is
 # started directly, because chromedriver would stop only Debian's wrapper script.
 PROGRAMS = ["/usr/lib/chromium/chromium-headless-shell", "chromium", "google-chrome"]

@@ -1,5 +1,5 @@
 // ioredis on the stable URI, and its cluster client on a service that redirects: the same client object before and
-// after a failover, TLS 1.2 and 1.3. Always: certificates and host names are verified.
+// after a failover, TLS 1.2 and 1.3, RESP2 and RESP3. Always: certificates and host names are verified.
 'use strict';
 const assert = require('node:assert');
 const fs = require('node:fs');
@@ -10,8 +10,9 @@ const about = service();
 const ca = fs.readFileSync(about.ca);
 const run = new Cases();
 
-const connect = (version) =>
+const connect = (version, protocol) =>
   new Redis(about.uri, {
+    protocol,
     tls: { ca, minVersion: version, maxVersion: version },
     retryStrategy: () => 100,
     maxRetriesPerRequest: null,
@@ -128,12 +129,13 @@ async function refusals() {
 
 async function stable() {
   await run.run('ioredis refusals', refusals);
-  for (const version of ['TLSv1.2', 'TLSv1.3']) {
-    const client = connect(version);
-    const tag = `io:${version}`;
+  for (const [version, protocol] of [['TLSv1.2', 2], ['TLSv1.3', 3]]) {
+    const client = connect(version, protocol);
+    const tag = `io:${version}:resp${protocol}`;
     await run.run(`ioredis ${tag} negotiated`, async () => {
       await client.ping();
       assert.strictEqual(client.stream.getProtocol(), version);
+      assert.strictEqual(client.condition.protocol, protocol); // ioredis silently falls back to RESP2
     });
     await everything(client, tag);
     if (canFailOver) {

@@ -10,14 +10,25 @@ function keyv() {
   const cache = require("@keyv/redis").createKeyv(url, { namespace: "keyv", throwOnErrors: true });
   cache.on("error", (error) => report("error", error));
 
+  // A failed read returns the same as missing keys do. Only this event distinguishes them.
+  let failures = 0;
+  cache.on("stat:error", () => (failures += 1));
+  const call = async (method, argument) => {
+    const before = failures;
+    const results = await cache[method](argument);
+    if (failures > before) throw new Error(`${method} has failed`);
+    return results;
+  };
+
   return async (number) => {
     const keys = Array.from({ length: 8 }, (_, index) => `${number}:${index}`);
-    const stored = await cache.setMany(keys.map((key) => ({ key, value: key, ttl: 600_000 })));
-    if (stored?.includes(false)) throw new Error("setMany has failed");
-    assert.deepStrictEqual(await cache.getMany(keys), keys);
+    const all = (result) => keys.map(() => result);
+    const entries = keys.map((key) => ({ key, value: key, ttl: 600_000 }));
+    assert.deepStrictEqual(await call("setMany", entries), all(true));
+    assert.deepStrictEqual(await call("getMany", keys), keys);
 
-    if (!(await cache.deleteMany(keys))) throw new Error("deleteMany has failed");
-    assert.ok(!(await cache.hasMany(keys)).includes(true));
+    assert.deepStrictEqual(await call("deleteMany", keys), all(true));
+    assert.deepStrictEqual(await call("hasMany", keys), all(false));
     report("done", number);
   };
 }
