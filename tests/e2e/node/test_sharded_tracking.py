@@ -56,7 +56,10 @@ def track(tracker, *options):
 
 
 def change(service, keys=KEYS):
-    return service.shards[1].client().mset(dict.fromkeys(keys, "new"))
+    client = service.shards[1].client()
+    client.mset(dict.fromkeys(keys, "new"))
+    # The reply does not wait until every shard has applied its part, but a read of the key does.
+    return len(keys) == 1 or all(client.get(key) for key in keys)
 
 
 def test_broadcasts_come_from_every_shard_once(service, tracker):
