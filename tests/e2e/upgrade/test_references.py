@@ -70,6 +70,8 @@ UNOBSERVED_JSON = {
     ".shards": {"[]": "string"},
     ".shifted_ms": {"": "number"},
     ".silent": {"[].addr": "string", "[].reason": "string"},
+    # A group that has just formed may not have compared its clocks yet.
+    ".skews_ms": {".N": "number"},
     ".skipped.keys": {"[].db": "number", "[].key": "string", "[].why": "string"},
     ".source_state": {"": "string"},
     ".survey": {
