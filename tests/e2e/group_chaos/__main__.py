@@ -14,19 +14,21 @@ import time
 from pathlib import Path
 
 from . import network
-from .faults import FAULTS
 from .findings import Finding
 from .group import Group
-from .rounds import ROLES, Options, play
+from .restores import BACKUP_FAULTS
+from .rounds import ALL_FAULTS, ROLES, Options, play
 
 # The run needs little CPU, but an election timeout is short, so it must get that CPU promptly.
 NICENESS = -10
+# The group has a witness if the seed is a multiple of this.
+WITNESS_SEEDS = 3
 
 
 def fault_list(text: str) -> list[str]:
     for fault in text.split(","):
         name, _, role = fault.partition(":")
-        if name not in FAULTS or role not in ("", *ROLES):
+        if name not in ALL_FAULTS or role not in ("", *ROLES):
             raise argparse.ArgumentTypeError(f"{fault} is not a fault; see --help")
     return text.split(",")
 
@@ -35,7 +37,7 @@ def parse_arguments() -> argparse.Namespace:
     parser = argparse.ArgumentParser(
         prog="tests/chaos/run groups",
         description="Applies faults to a group of `pontoon server`, and checks its promises.",
-        epilog=f"The faults are {', '.join(FAULTS)}.",
+        epilog=f"The faults are {', '.join(ALL_FAULTS)}.",
     )
     add = parser.add_argument
     add("--seed", type=int, help="the seed of the first round (default: random)")
@@ -43,6 +45,7 @@ def parse_arguments() -> argparse.Namespace:
     add("--faults", type=fault_list, default=[], help="only these, in order: NAME[:ROLE],...")
     add("--without", type=fault_list, default=[], help="leave these out: NAME,...")
     add("--seconds", type=float, help="how long each fault lasts (default: random)")
+    add("--no-backups", action="store_true", help="run without backups, and without their faults")
     add("--keep-going", action="store_true", help="start the next round after a finding")
     add("--verbose", action="store_true", help="print each step when it happens")
     return parser.parse_args()
@@ -51,12 +54,13 @@ def parse_arguments() -> argparse.Namespace:
 def run_round(seed: int, options: Options, is_verbose: bool) -> bool:
     """Returns whether the round has ended without a finding."""
     directory = Path(tempfile.mkdtemp(prefix=f"pontoon-group-{seed}-"))
-    group = Group(directory, is_verbose)
+    group = Group(directory, is_verbose, options.has_backups, has_witness=seed % WITNESS_SEEDS == 0)
     has_passed = False
     try:
         count = play(group, seed, options)
         stalls = f"{group.stalls.total():.1f} s of stalls"
-        print(f"seed {seed}: {count} faults, {group.load.summary()}, {stalls}", flush=True)
+        summary = f"{group.load.summary()}, {group.backups.summary()}"
+        print(f"seed {seed}: {count} faults, {summary}, {stalls}", flush=True)
         has_passed = True
     except Finding as finding:
         group.note(f"FINDING, after {group.stalls.total():.1f} s of stalls")
@@ -84,7 +88,10 @@ def main() -> int:
 
     first = random.randrange(1 << 30) if arguments.seed is None else arguments.seed
     deadline = time.monotonic() + 60 * (arguments.minutes or math.inf)
-    options = Options(arguments.faults, arguments.without, arguments.seconds, deadline)
+    without = [*arguments.without, *(BACKUP_FAULTS if arguments.no_backups else [])]
+    options = Options(
+        arguments.faults, without, arguments.seconds, deadline, not arguments.no_backups
+    )
     print(f"first seed: {first}", flush=True)
 
     findings = 0

@@ -37,10 +37,11 @@ class Wait:
 class Client(redis.Connection):
     """Each member is the `home` of some clients, which use the others while its port is closed."""
 
-    def __init__(self, home: Member, members: list[Member]) -> None:
+    def __init__(self, home: Member, members: list[Member], database: int) -> None:
         super().__init__(
             host=home.clients_host,
             port=PORT,
+            db=database,
             retry=Retry(NoBackoff(), 0),
             socket_timeout=None,
             socket_connect_timeout=CONNECT_TIMEOUT,

@@ -53,6 +53,8 @@ class DnsServer:
     def __init__(self) -> None:
         self.for_clients: dict[str, list[str]] = {}
         self.for_members: dict[str, list[str]] = {}
+        # The records for the machines of a second group, by the sender's address.
+        self.for_senders: dict[str, dict[str, list[str]]] = {}
         self.delay = 0.0
         self.outage: Outage | None = None
         self.socket = socket.socket(socket.AF_INET, socket.SOCK_DGRAM)
@@ -65,7 +67,8 @@ class DnsServer:
             if sender[0] == OWN_ADDRESS:
                 self.send(respond(query, self.for_clients, None), sender)
             elif self.outage is not Outage.SILENT:
-                response = respond(query, self.for_members, self.outage)
+                records = self.for_senders.get(sender[0], self.for_members)
+                response = respond(query, records, self.outage)
                 if self.delay:
                     threading.Timer(self.delay, self.send, (response, sender)).start()
                 else:

@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from random import Random
 
 from .dns import Outage
-from .findings import Promise, require
+from .findings import ANSWER_TIMEOUT, Promise, require
 from .group import HEAL_TIMEOUT, Group
 from .load import RUSH_INTERVAL, USUAL_INTERVAL
 from .members import PORT, Member
@@ -25,6 +25,9 @@ class Plan:
     # The two members other than the target. The primary comes first if it is one of them.
     others: list[Member]
     seconds: float
+
+
+Fault = Callable[[Group, Plan], None]
 
 
 def hold(group: Group, plan: Plan, serving: list[Member]) -> None:
@@ -124,6 +127,24 @@ def rolling_restart(group: Group, plan: Plan) -> None:
     errors = group.load.take_errors()
     has_stalled = len(group.stalls.periods) > stalls
     require(not errors or has_stalled, Promise.RESTARTS, "; ".join(errors[:3]))
+
+
+def failover(group: Group, plan: Plan) -> None:
+    """This is no sudden death, so it excuses no job."""
+    standbys = [member for member in group.data_members if member is not plan.primary]
+    command = ["FAILOVER"]
+    if plan.target in standbys:
+        standbys = [plan.target]
+        command += ["TO", plan.target.host, str(PORT)]
+
+    group.load.interval = RUSH_INTERVAL
+    group.pause(0.5)
+    group.note(f"send {' '.join(command)}")
+    group.execute(*command)
+    has_moved = group.wait(lambda: group.primary() in standbys, ANSWER_TIMEOUT)
+    require(has_moved, Promise.SERVICE, "FAILOVER has not moved the primary")
+    group.load.interval = USUAL_INTERVAL
+    group.expect_service(group.members)
 
 
 def restart_all(group: Group, plan: Plan) -> None:
@@ -322,27 +343,29 @@ def leftover_replicaof(group: Group, plan: Plan) -> None:
     group.start(target)
 
 
-FAULTS: dict[str, Callable[[Group, Plan], None]] = {
-    fault.__name__.replace("_", "-"): fault
-    for fault in (
-        kill,
-        power_off,
-        freeze,
-        cut_off,
-        cut_link,
-        rolling_restart,
-        restart_all,
-        lose_majority,
-        empty,
-        only_dump,
-        roll_back,
-        roll_back_beside_lagging,
-        full_disk,
-        slow_dns,
-        absent_dns,
-        new_address,
-        swap_addresses,
-        differing_files,
-        leftover_replicaof,
-    )
-}
+def by_name(*faults: Fault) -> dict[str, Fault]:
+    return {fault.__name__.replace("_", "-"): fault for fault in faults}
+
+
+FAULTS = by_name(
+    kill,
+    power_off,
+    freeze,
+    cut_off,
+    cut_link,
+    rolling_restart,
+    failover,
+    restart_all,
+    lose_majority,
+    empty,
+    only_dump,
+    roll_back,
+    roll_back_beside_lagging,
+    full_disk,
+    slow_dns,
+    absent_dns,
+    new_address,
+    swap_addresses,
+    differing_files,
+    leftover_replicaof,
+)

@@ -14,6 +14,10 @@ class Promise(StrEnum):
     RESTARTS = "a planned restart only closes connections"
     ADVICE = "no log advises deleting data that the group needs"
     HEALING = "the group heals by itself"
+    BACKUPS = "backups continue"
+    PREFIX = "a restore gives a prefix of the history"
+    WHOLE = "no client sees partial data"
+    ARCHIVE = "a second group never damages the archive"
 
 
 # How long a client may hear nothing, and how long a majority may take to serve again, in seconds.

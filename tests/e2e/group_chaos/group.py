@@ -13,13 +13,14 @@ from random import Random
 import redis
 
 from .access import APPLY_SECONDS, Access
+from .backups import Backups
 from .dns import DnsServer
 from .findings import ANSWER_TIMEOUT, Finding, Promise, require
 from .health import Health
 from .jobs import DEATH_MARGIN
 from .load import Load
 from .logs import Log
-from .members import Member
+from .members import STATUS_PORT, Member
 from .stalls import Period, Stalls
 from .threads import Threads
 
@@ -31,9 +32,11 @@ STALLS_MAX = 300
 
 
 class Group:
-    def __init__(self, directory: Path, is_verbose: bool) -> None:
+    def __init__(self, directory: Path, is_verbose: bool, has_backups: bool, has_witness: bool):
         self.directory = directory
         self.is_verbose = is_verbose
+        self.has_backups = has_backups
+        self.has_witness = has_witness
         self.started = time.monotonic()
         self.steps: list[str] = []
         self.deaths: list[Period] = []
@@ -43,11 +46,14 @@ class Group:
         self.threads = Threads()
         self.dns = DnsServer()
         self.members = [Member(number, directory) for number in (1, 2, 3)]
+        self.members[-1].is_witness = has_witness
+        self.data_members = [member for member in self.members if not member.is_witness]
         self.stalls = Stalls(self.members)
         self.health = {member: Health(member, self.stalls) for member in self.members}
         self.logs = {member: Log(member, self.stalls) for member in self.members}
-        self.load = Load(self.members, self.stalls)
+        self.load = Load(self.data_members, self.stalls)
         self.access = Access()
+        self.backups = Backups(directory, self.wait)
 
         (directory / "secret").write_text(secrets.token_hex(32))
         self.directives = [
@@ -55,20 +61,28 @@ class Group:
             f"pontoon-secret-file {directory / 'secret'}",
             *self.access.directives,
         ]
+        if has_backups:
+            self.directives += self.backups.directives
+        if has_witness:
+            self.directives.append(f"pontoon-witness {self.members[-1].host}")
+            self.directives.append(f"pontoon-status-port {STATUS_PORT}")
 
     def form(self) -> None:
         self.threads.repeat(self.stalls.tick)
         self.threads.repeat(self.dns.serve_one)
         self.update_dns()
-        for member in self.members:
+        for member in self.data_members:
             self.threads.repeat(self.health[member].probe)
             self.threads.repeat(partial(self.access.probe, member, Random(member.name)))
         self.start(*self.members)
         self.wait_healed()
+        self.expect_backups()
+        self.load.writes.fill(self.execute)
         self.load.start(self.threads)
 
     def close(self, keeps_data: bool) -> None:
         self.threads.stopping.set()
+        self.backups.close()
         for process in self.stopping:
             process.kill()
             process.wait()
@@ -190,6 +204,7 @@ class Group:
         promise: Promise = Promise.SERVICE,
     ) -> None:
         """Waits until each member has passed its health check and acknowledged a write."""
+        members = [member for member in members if not member.is_witness]
         since = time.monotonic()
 
         def failing() -> list[Member]:
@@ -203,9 +218,14 @@ class Group:
         def is_complete() -> bool:
             with self.primary().connect() as client:
                 client.incr("probe:replication")
-                has_replicated = client.wait(2, 500) == 2
+                standbys = len(self.data_members) - 1
+                has_replicated = client.wait(standbys, 500) == standbys
                 info = client.info("pontoon")
-            return has_replicated and info["voters"] == info["members"] == 3
+
+            # Neither INFO nor WAIT counts a witness.
+            if self.has_witness and not all(member.is_stoppable() for member in self.members):
+                return False
+            return has_replicated and info["voters"] == info["members"] == len(self.data_members)
 
         self.expect_service(self.members, HEAL_TIMEOUT, Promise.HEALING)
         detail = "the group does not have three voters with all writes"
@@ -216,13 +236,17 @@ class Group:
             member.may_lack_majority = member.has_outdated_files = False
         self.note(f"the group is complete, and {self.primary()} is its primary")
 
+    def expect_backups(self) -> None:
+        if self.has_backups:
+            self.backups.expect_status(self.data_members, "ok", Promise.BACKUPS)
+
     def verify(self) -> None:
         """Checks the data and the logins of a group that has healed."""
 
         def attempt() -> bool:
-            for member in self.members:
+            for member in self.data_members:
                 self.access.verify_removed(member)
-            for member in self.members:
+            for member in self.data_members:
                 self.access.verify_kept(member)
             with self.primary().connect(socket_timeout=ANSWER_TIMEOUT) as operator:
                 self.load.writes.verify(operator, self.started)

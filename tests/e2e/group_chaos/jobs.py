@@ -33,6 +33,8 @@ class Queue:
         self.numbers = itertools.count()
         self.jobs: dict[int, Job] = {}
         self.excused: set[int] = set()
+        # A restore may have discarded or queued again the jobs that were sent before this time.
+        self.discarded_until = 0.0
         # For each worker, when it had dealt with its latest reply.
         self.progress: dict[Client, float] = {}
 
@@ -46,12 +48,13 @@ class Queue:
         self.progress[worker] = time.monotonic()
         if reply := worker.call("BLPOP", self.key, BLOCK_SECONDS, blocks_for=BLOCK_SECONDS):
             job = self.jobs[int(reply[1])]
-            require(job.delivered == math.inf, Promise.JOBS, f"{reply} was delivered twice")
+            is_due = job.delivered == math.inf or job.sent < self.discarded_until
+            require(is_due, Promise.JOBS, f"{reply} was delivered twice")
             job.delivered = time.monotonic()
 
     def popped(self, operator: redis.Redis) -> set[int]:
         """The acknowledged jobs that are no longer in the queue."""
-        jobs = self.jobs.copy().items()
+        jobs = [item for item in self.jobs.copy().items() if item[1].sent > self.discarded_until]
         acknowledged = {number for number, job in jobs if job.acknowledged < math.inf}
         return acknowledged - set(map(int, operator.lrange(self.key, 0, -1))) - self.excused
 

@@ -1,6 +1,8 @@
 """One member: its machine, its volume, its configuration file and its process."""
 
+import contextlib
 import errno
+import http.client
 import math
 import os
 import shutil
@@ -16,6 +18,7 @@ from harness import BIN, connect
 from .network import SUBNET, Machine, run
 
 PORT = 6379
+STATUS_PORT = 9121
 DOMAIN = "group.test"
 VOLUME_SIZE = "256m"
 # The user of the clients and of the operator, which no step changes.
@@ -23,12 +26,13 @@ LOGIN = {"username": "app", "password": "app-password"}
 
 
 class Member:
-    def __init__(self, number: int, directory: Path) -> None:
-        self.name = f"redis-{number}"
-        self.host = f"{self.name}.{DOMAIN}"
+    def __init__(self, number: int, directory: Path, is_twin: bool = False) -> None:
+        self.number = number
+        self.name = f"twin-{number}" if is_twin else f"redis-{number}"
+        self.host = f"redis-{number}.{DOMAIN}"
         # A name of all members, which lists this one first.
         self.clients_host = f"all-{number}.{DOMAIN}"
-        self.machine = Machine(self.name, f"{SUBNET}.{number}")
+        self.machine = Machine(self.name, f"{SUBNET}.{number + 10 * is_twin}")
         self.config = directory / f"{self.name}.conf"
         self.log = directory / f"{self.name}.log"
         self.log.touch()
@@ -39,6 +43,7 @@ class Member:
         self.dir = self.volume / "data"
         self.dir.mkdir()
 
+        self.is_witness = False
         # This is None while the member is meant to be down.
         self.process: subprocess.Popen[bytes] | None = None
         # The directives in which this member's file differs from the others.
@@ -51,6 +56,10 @@ class Member:
 
     def __str__(self) -> str:
         return self.name
+
+    def twin(self) -> "Member":
+        """A member of a second group, with the same host name on another machine."""
+        return Member(self.number, self.config.parent, is_twin=True)
 
     def start(self, directives: list[str]) -> None:
         self.config.write_text("\n".join([*directives, *self.own_directives, ""]))
@@ -81,12 +90,31 @@ class Member:
         address = self.machine.address
         return connect(PORT, host=address, decode_responses=True, **{**defaults, **options})
 
-    def is_primary(self) -> bool:
+    def info(self) -> dict[str, Any]:
+        with self.connect() as client:
+            # Release 0.6.0 forwards INFO unless the connection is READONLY.
+            client.execute_command("READONLY")
+            return client.info("pontoon")
+
+    def answers_ping(self) -> bool:
         try:
             with self.connect() as client:
-                # Release 0.6.0 forwards INFO unless the connection is READONLY.
-                client.execute_command("READONLY")
-                return client.info("pontoon").get("node_role") == "primary"
+                return client.ping()
+        except redis.RedisError:
+            return False
+
+    def is_stoppable(self) -> bool:
+        connection = http.client.HTTPConnection(self.machine.address, STATUS_PORT, timeout=2)
+        try:
+            with contextlib.closing(connection):
+                connection.request("GET", "/stoppable")
+                return connection.getresponse().status == 200
+        except (OSError, http.client.HTTPException):
+            return False
+
+    def is_primary(self) -> bool:
+        try:
+            return self.info().get("node_role") == "primary"
         except redis.RedisError:
             return False
 
