@@ -171,7 +171,7 @@ def compete(group: Group, plan: Plan, twins: list[Member]) -> None:
         group.wait_healed()
 
     group.pause(plan.seconds)
-    for flags in ["--log-only"], []:
+    for flags in ["--log-only"], [], ["--take-over"]:
         command = group.backups.admin(twins[0], "backup", *flags)
         group.backups.finish(command, Promise.ARCHIVE, succeeds=False)
     group.backups.expect_status(twins[:1], "err", Promise.ARCHIVE)
