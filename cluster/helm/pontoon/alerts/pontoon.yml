@@ -1,7 +1,7 @@
 # Prometheus alerting rules for the metrics of nodes and of the console.
-# cluster/alerts.yml links to this file, because a chart can read only its own files. The rules for
-# nodes expect the label job="pontoon", and a label `cluster` that the nodes of one service share,
-# or those of one shard if it has shards.
+# cluster/alerts.yml and the chart pontoon-redis link to this file. The rules for nodes and groups
+# expect the label job="pontoon", and a label `cluster` that the nodes of one service or group
+# share, or those of one shard if it has shards.
 groups:
   - name: pontoon-nodes
     rules:
@@ -103,6 +103,38 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} cannot write its log file"
           description: "Log lines are being lost. The node's standard error names the file and the cause."
+  # The backups of `pontoon server`. Every member reports them, so each alert fires once per group.
+  - name: pontoon-groups
+    rules:
+      - alert: PontoonBackupFailing
+        expr: max by (cluster) (pontoon_backup_failing) == 1
+        for: 5m
+        labels: { severity: warn }
+        annotations:
+          summary: "The backups of {{ $labels.cluster }} fail"
+          description: "The status page, and backup_last_error in INFO, show the cause."
+      - alert: PontoonBackupLate
+        expr: time() - max by (cluster) (pontoon_backup_archived_timestamp_seconds) > 900
+        for: 1m
+        labels: { severity: warn }
+        annotations:
+          summary: "The log of {{ $labels.cluster }} was not archived for {{ $value | humanizeDuration }}"
+          description: "If all volumes are lost, so are the writes since then."
+      - alert: PontoonBackupNotVerified
+        expr: time() - max by (cluster) (pontoon_backup_verified_timestamp_seconds) > 30 * 3600
+        for: 1m
+        labels: { severity: warn }
+        annotations:
+          summary: "No full backup of {{ $labels.cluster }} was verified for {{ $value | humanizeDuration }}"
+          description: "Check the primary's log, and its host's spare CPU time and memory."
+      - alert: PontoonBackupMissing
+        # The timestamps have no series until the first backup, so the rules above cannot fire.
+        expr: max by (cluster) (pontoon_backup_failing) unless on (cluster) pontoon_backup_verified_timestamp_seconds
+        for: 2h
+        labels: { severity: warn }
+        annotations:
+          summary: "{{ $labels.cluster }} has no verified backup yet"
+          description: "The first backup has not finished, or was not verified. Check the primary's log."
   - name: pontoon-console
     rules:
       - alert: PontoonServiceDown
