@@ -1,5 +1,11 @@
 # Sorts the values of Bitnami's Redis chart, up to its version 23. templates/_values.tpl refuses a
-# value that is not listed here. An entry covers everything below it.
+# value that is not listed here. An entry covers everything below it. With Sentinel, each entry
+# under `master` applies under `replica` too.
+
+# The sections that have no effect, and may contain anything, unless a feature is enabled.
+features:
+  metrics: [metrics, networkPolicy.metrics]
+  sentinel: [sentinel, replica]
 
 # The values that have an effect, by the path of their section.
 used:
@@ -8,7 +14,8 @@ used:
     configmapChecksumAnnotations existingConfigmap extraDeploy fullnameOverride global group
     ignoredValues nameOverride namespaceOverride replicaCount secretAnnotations
     secretChecksumAnnotations
-  auth: enabled existingSecret existingSecretPasswordKey password usePasswordFiles
+  auth: enabled existingSecret existingSecretPasswordKey password sentinel usePasswordFiles
+  backup: credentialsSecret keySecret keySecretKey retentionDays url
   image: digest pullPolicy pullSecrets registry repository tag
   master: >-
     affinity annotations automountServiceAccountToken configuration containerPorts.redis
@@ -25,37 +32,61 @@ used:
   master.persistence: >-
     accessModes annotations dataSource enabled existingClaim labels medium path selector size
     sizeLimit storageClass subPath subPathExpr
-  master.service: >-
+  master.service: &service >-
     annotations clusterIP externalIPs externalTrafficPolicy extraPorts internalTrafficPolicy
     loadBalancerClass loadBalancerIP loadBalancerSourceRanges nodePorts.redis port portNames.redis
     ports.redis sessionAffinity sessionAffinityConfig type
   master.serviceAccount: annotations automountServiceAccountToken create name
+  metrics: containerPorts.http enabled podAnnotations podLabels service.enabled service.ports.http
+  metrics.podMonitor: &monitor >-
+    additionalLabels enabled honorLabels interval metricRelabelings namespace podTargetLabels port
+    relabelings relabellings sampleLimit scrapeTimeout targetLimit
+  metrics.prometheusRule: additionalLabels enabled namespace rules
+  metrics.service: *service
+  metrics.serviceMonitor: *monitor
   networkPolicy: >-
     allowExternal allowExternalEgress enabled extraEgress extraIngress ingressNSMatchLabels
     ingressNSPodMatchLabels
+  networkPolicy.metrics: allowExternal ingressNSMatchLabels ingressNSPodMatchLabels
   pdb: create maxUnavailable minAvailable
+  replica: replicaCount
   replica.service: >-
     annotations clusterIP extraPorts internalTrafficPolicy ports.redis sessionAffinity
     sessionAffinityConfig
+  sentinel: >-
+    annotations containerPorts.sentinel enabled masterService.enabled masterSet service.createMaster
+    service.nodePorts.sentinel service.ports.sentinel
+  sentinel.masterService: *service
+  sentinel.service: *service
   sentinel.service.headless: annotations extraPorts
   serviceAccount: annotations automountServiceAccountToken create name
   tls: >-
     authClients certCAFilename certFilename certKeyFilename certificatesSecret enabled
     existingSecret
   volumePermissions: containerSecurityContext enabled extraEnvVars resources resourcesPreset
+  witness: affinity enabled nodeSelector persistence.size resources tolerations
 
 # The values that describe something that this chart does not have: a feature that must be off,
-# Bitnami's images and scripts, or separate pods for replicas. `enabled` is the usual condition of a
-# dependency. templates/checks.yaml has further conditions for some of these values.
+# Bitnami's images and scripts, or the containers of Sentinel and of the exporter. `enabled` is the
+# usual condition of a dependency. templates/checks.yaml has further conditions for some of them.
 harmless:
   "": >-
-    common diagnosticMode enabled kubeVersion kubectl metrics nameResolutionThreshold
-    nameResolutionTimeout podSecurityPolicy rbac replica sentinel serviceBindings sysctl
-    useExternalDNS useHostnames
-  auth: acl sentinel usePasswordFileFromSecret
+    common diagnosticMode enabled kubeVersion kubectl nameResolutionThreshold nameResolutionTimeout
+    podSecurityPolicy rbac serviceBindings sysctl useExternalDNS useHostnames
+  auth: acl usePasswordFileFromSecret
   image: debug
   master: count kind
-  networkPolicy: metrics
+  metrics: >-
+    containerSecurityContext customLivenessProbe customReadinessProbe customStartupProbe
+    extraVolumeMounts extraVolumes image livenessProbe readinessProbe redisTargetHost resources
+    resourcesPreset startupProbe
+  replica: autoscaling externalMaster podManagementPolicy
+  sentinel: >-
+    automateClusterRecovery containerSecurityContext customLivenessProbe customReadinessProbe
+    customStartupProbe downAfterMilliseconds enableServiceLinks externalAccess externalMaster
+    extraVolumeMounts failoverTimeout getMasterTimeout image livenessProbe parallelSyncs persistence
+    persistentVolumeClaimRetentionPolicy quorum readinessProbe redisShutdownWaitFailover
+    replicaSyncCheck resources resourcesPreset startupProbe terminationGracePeriodSeconds
   tls: autoGenerated dhParamsFilename
   volumePermissions: image
 
@@ -69,19 +100,39 @@ refused:
   master.command: Put the server's settings in master.configuration.
   master.configmap: Put the server's settings in master.configuration.
   master.preExecCmds: Run the commands in master.initContainers.
-  metrics.enabled: >-
-    Set it to false. To keep the metrics, run redis_exporter in master.sidecars, open its port with
-    networkPolicy.extraIngress, and put its monitor in extraDeploy.
   password: Use auth.password.
   rbac.rules: Put the Role and its RoleBinding in extraDeploy.
   replica.externalMaster.enabled: Put `replicaof` in master.configuration, and use one node.
-  sentinel.enabled: >-
-    Three nodes fail over without Sentinel, and clients connect to the Service that ends in -master.
-    If the release already runs Sentinel, its data is in other volume claims. Do not just turn it
-    off, but follow "Upgrade a release that runs Sentinel" in docs/deploy/server-chart.md.
   serviceBindings.enabled: Set it to false, and put the binding's Secret in extraDeploy.
   sysctl.enabled: >-
     Set it to false, and use master.podSecurityContext.sysctls or master.initContainers.
   useExternalDNS.enabled: >-
     Set it to false, and put the annotations in sentinel.service.headless.annotations.
   usePassword: Use auth.enabled.
+
+# The same, but only while the feature is enabled.
+refusedWith:
+  metrics:
+    metrics.command: &exporter >-
+      The server reports its own metrics. To keep redis_exporter, run it in master.sidecars.
+    metrics.extraArgs: *exporter
+    metrics.extraEnvVars: *exporter
+    metrics.podMonitor.additionalEndpoints: &endpoints Put another monitor in extraDeploy.
+    metrics.podMonitor.tlsConfig: &plain The status port has no TLS. Use networkPolicy.metrics.
+    metrics.serviceMonitor.additionalEndpoints: *endpoints
+    metrics.serviceMonitor.tlsConfig: *plain
+  sentinel:
+    replica.autoscaling.enabled: A group has one or three nodes.
+    sentinel.args: &process No Sentinel process runs. Use the values under `replica`.
+    sentinel.command: *process
+    sentinel.configuration: *process
+    sentinel.externalAccess.enabled: >-
+      Clients outside the cluster need no Sentinel. Expose sentinel.masterService instead.
+    sentinel.externalMaster.enabled: Import the data, or follow docs/guides/sentinel.md.
+    sentinel.extraEnvVars: *process
+    sentinel.extraEnvVarsCM: *process
+    sentinel.extraEnvVarsSecret: *process
+    sentinel.extraPodSpec: *process
+    sentinel.extraVolumes: *process
+    sentinel.lifecycleHooks: *process
+    sentinel.preExecCmds: *process

@@ -1,6 +1,6 @@
-# The chart's settings. Except for replicaCount, group and ignoredValues, they have the names that
-# Bitnami's Redis chart uses. value-rules.yaml sorts that chart's other values, and an unknown value
-# is refused. docs/deploy/server-chart.md is the manual.
+# The chart's settings. Except for replicaCount, group, witness, backup and ignoredValues, they have
+# the names that Bitnami's Redis chart uses. value-rules.yaml sorts that chart's other values, and
+# an unknown value is refused. docs/deploy/server-chart.md is the manual.
 
 # The paths of values that only the parent chart reads, such as [host, external.port].
 ignoredValues: []
@@ -29,7 +29,7 @@ image:
   pullPolicy: IfNotPresent
   pullSecrets: []
 
-# 1 or 3. By default, the architecture decides.
+# 1 or 3. By default, sentinel.enabled and the architecture decide.
 replicaCount: null
 # standalone means one node. replication means three, and adds the Service NAME-replicas.
 architecture: standalone
@@ -46,10 +46,89 @@ group:
   # The token that a node logs when the volumes of the majority are lost.
   recover: ""
 
+# Makes the third of three nodes a witness, which votes and keeps the log, but holds no data.
+witness:
+  enabled: false
+  # By default, it requests 100m of CPU and 128Mi of memory, and has no limits.
+  resources: {}
+  # The defaults of these values are those under `master`.
+  persistence:
+    size: ""
+  affinity: {}
+  nodeSelector: {}
+  tolerations: []
+
+backup:
+  # s3://BUCKET/PATH, az://CONTAINER/PATH, gs://BUCKET/PATH, or a directory in
+  # master.extraVolumeMounts that all pods share. It turns backups on, and makes one node a group.
+  url: ""
+  # A Secret with 64 hex digits. No backup can be read without them, so keep a copy outside the
+  # cluster. The chart never generates or deletes this Secret.
+  keySecret: ""
+  keySecretKey: backup-key
+  # A Secret with the store's variables, such as AWS_ACCESS_KEY_ID.
+  credentialsSecret: ""
+  retentionDays: 7
+
+# Gives the objects the names and ports of Bitnami's Sentinel mode, and answers as Sentinel does.
+# As in that mode, the values under `replica` then apply to the pods. They override `master`.
+sentinel:
+  enabled: false
+  masterSet: mymaster
+  containerPorts:
+    sentinel: 26379
+  # The Service NAME. It accepts the other fields of master.service too.
+  service:
+    type: ClusterIP
+    ports:
+      redis: 6379
+      sentinel: 26379
+  # The Service NAME-master. It accepts the other fields of master.service too.
+  masterService:
+    enabled: false
+    type: ClusterIP
+    ports:
+      redis: 6379
+
+# The server's status port, which has its metrics and its status page, and needs no password.
+metrics:
+  enabled: false
+  containerPorts:
+    http: 9121
+  podLabels: {}
+  podAnnotations: {}
+  # The Service NAME-metrics. It accepts the other fields of master.service too.
+  service:
+    enabled: true
+    type: ClusterIP
+    ports:
+      http: 9121
+  # The objects of the Prometheus Operator. Both monitors also accept scrapeTimeout, honorLabels,
+  # metricRelabelings, podTargetLabels, sampleLimit and targetLimit.
+  serviceMonitor:
+    enabled: false
+    namespace: ""
+    additionalLabels: {}
+    interval: 30s
+    relabelings: []
+  podMonitor:
+    enabled: false
+    namespace: ""
+    additionalLabels: {}
+    interval: 30s
+    relabelings: []
+  # Pontoon's alert rules for this release, followed by `rules`.
+  prometheusRule:
+    enabled: false
+    namespace: ""
+    additionalLabels: {}
+    rules: []
+
 nameOverride: ""
 fullnameOverride: ""
 namespaceOverride: ""
-# Used only if master.dnsPolicy is None. Otherwise the pods' search path supplies the domain.
+# Used only with Sentinel, or if master.dnsPolicy is None. Otherwise the pods' search path supplies
+# the domain.
 clusterDomain: cluster.local
 commonLabels: {}
 commonAnnotations: {}
@@ -69,6 +148,8 @@ auth:
   existingSecretPasswordKey: ""
   # If false, the newlines at the end of the Secret's value are part of the password.
   usePasswordFiles: true
+  # Whether the Sentinel port requires the password too.
+  sentinel: true
 
 # Redis directives. A volume from Bitnami's chart has its data in append-only files.
 commonConfiguration: |-
@@ -101,6 +182,11 @@ networkPolicy:
   allowExternalEgress: null
   extraIngress: []
   extraEgress: []
+  # If allowExternal is false, only pods that match the two selectors reach the status port.
+  metrics:
+    allowExternal: true
+    ingressNSMatchLabels: {}
+    ingressNSPodMatchLabels: {}
 
 # An init container that gives the volume to the server's user, where fsGroup has no effect.
 volumePermissions:
@@ -121,6 +207,7 @@ master:
     redis: 6379
 
   persistence:
+    # If false, three nodes continue by themselves when most of their pods return empty.
     enabled: true
     path: /data
     subPath: ""

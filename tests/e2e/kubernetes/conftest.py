@@ -5,9 +5,9 @@ import contextlib
 import pytest
 
 from harness import BIN
-from kube import programs, stand_in_api
+from kube import images, programs, stand_in_api
 from kube.caches import Namespace, pod_logs
-from kube.cluster import reused, started
+from kube.cluster import TAGS, reused, started
 from kube.operator import Operator
 
 from . import redis_chart
@@ -101,6 +101,17 @@ def bare_namespace(kube):
 @pytest.fixture
 def namespace(operator, bare_namespace):
     return bare_namespace
+
+
+@pytest.fixture(scope="module")
+def server_images(kube):
+    kube.load(images.save_server, BIN, TAGS)
+    kube.load(images.save_redis)
+
+
+@pytest.fixture
+def release(server_images, bare_namespace, parent):
+    return redis_chart.Release(bare_namespace, parent)
 
 
 @pytest.fixture

@@ -132,6 +132,21 @@ def test_the_first_pod_restarts_to_join_a_group_and_to_leave_it(new_pod):
     assert append() == 3 and not is_member()
 
 
+@pytest.mark.parametrize(
+    ("auth", "password"), [({}, PASSWORD), ({"sentinel": False}, None)], ids=["on", "off"]
+)
+def test_the_sentinel_port_has_the_password_that_bitnamis_has(new_pod, auth, password):
+    port = free_port()
+    sentinel = {"enabled": True, "masterSet": "shop", "containerPorts": {"sentinel": port}}
+    pod = new_pod({"replicaCount": 1, "sentinel": sentinel, "auth": auth}).wait_ready()
+
+    client = redis.Redis("127.0.0.1", port, password=password)
+    assert wait_for("a master", client.sentinel_masters)["shop"]["port"] == pod.port
+    if password:
+        with pytest.raises(redis.AuthenticationError):
+            redis.Redis("127.0.0.1", port, retry=None).sentinel_masters()
+
+
 def test_another_pod_never_runs_alone_and_is_not_ready_while_it_waits(new_pod):
     pod = new_pod(number=1)
     assert "group-secret" in pod.refusal()

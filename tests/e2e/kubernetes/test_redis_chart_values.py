@@ -6,7 +6,7 @@ import base64
 import pytest
 import yaml
 
-from .redis_chart import CHART, MASTER, directives, members, pod_template
+from .redis_chart import CHART, MASTER, directives, members, nested, pod_template
 
 POLICY = ("NetworkPolicy", "shop-redis")
 PASSWORD = {"auth": {"password": "password"}}
@@ -29,18 +29,6 @@ def leaves(values, prefix=""):
             yield from leaves(value, f"{prefix}{name}.")
         else:
             yield prefix + name
-
-
-def nested(flat):
-    """Turns {"a.b": 1} into {"a": {"b": 1}}."""
-    values = {}
-    for path, value in flat.items():
-        *sections, name = path.split(".")
-        section = values
-        for key in sections:
-            section = section.setdefault(key, {})
-        section[name] = value
-    return values
 
 
 def assert_each_is_named(text, expected):
@@ -68,7 +56,6 @@ def test_an_unknown_value_is_refused_unless_it_is_the_parents(render):
 def test_values_that_would_be_lost_are_refused_with_a_fix(render):
     mount = {"name": "redis-password", "mountPath": "/secrets"}
     refused = {
-        "metrics.enabled": (True, "master.sidecars"),
         "serviceBindings.enabled": (True, "extraDeploy"),
         "sysctl.enabled": (True, "master.podSecurityContext.sysctls"),
         "useExternalDNS.enabled": (True, "headless.annotations"),
@@ -266,8 +253,6 @@ def with_claim(name):
 
 
 def test_the_data_of_sentinels_pods_is_not_left_behind(render):
-    assert "Do not just turn it off" in render.refusal({"sentinel": {"enabled": True}})
-
     adopting = with_claim("redis-data-shop-redis-node-1")
     render.api.install("StatefulSet", "shop-redis-node")
     render.api.install("PersistentVolumeClaim", "redis-data-shop-redis-node-0")

@@ -45,12 +45,60 @@ so their names have a prefix that does not depend on the alias.
 {{- end }}
 {{- end }}
 
-{{/* A StatefulSet's selector cannot change, so this one equals that of Bitnami's chart. */}}
-{{- define "pontoon-redis.selector" -}}
-{{- $given := include "pontoon-redis.merge" (list . .Values.master.podLabels .Values.commonLabels) | fromYaml -}}
+{{/* Prints the values of the pods as JSON. Bitnami's Sentinel mode reads them from `replica`. */}}
+{{- define "pontoon-redis.master" -}}
+{{- $master := .Values.master -}}
+{{- if (.Values.sentinel).enabled -}}
+{{- $own := dict "annotations" (.Values.sentinel.annotations | default dict) -}}
+{{- $master = mergeOverwrite (deepCopy $master) (deepCopy (.Values.replica | default dict)) $own -}}
+{{- end -}}
+{{- toJson $master -}}
+{{- end }}
+
+{{/* The same for the witness, without the values that need a client port or room for the data. */}}
+{{- define "pontoon-redis.witness" -}}
+{{- $master := include "pontoon-redis.master" . | fromJson -}}
+{{- $witness := omit $master "customLivenessProbe" "customReadinessProbe" "customStartupProbe" "lifecycleHooks" "resources" "resourcesPreset" "sidecars" -}}
+{{- range $key, $value := pick .Values.witness "affinity" "nodeSelector" "resources" "tolerations" -}}
+{{- if $value }}{{ $_ := set $witness $key $value }}{{ end -}}
+{{- end -}}
+{{- $persistence := omit $master.persistence "dataSource" -}}
+{{- $_ := set $persistence "size" ((.Values.witness.persistence).size | default $persistence.size) -}}
+{{- set $witness "persistence" $persistence | toJson -}}
+{{- end }}
+
+{{/* The last part of the StatefulSet's name, and the label of its pods. */}}
+{{- define "pontoon-redis.component" -}}
+{{- if (.Values.sentinel).enabled }}node{{ else }}master{{ end -}}
+{{- end }}
+
+{{/* The labels that the servers and the witness share. */}}
+{{- define "pontoon-redis.releaseSelector" -}}
+{{- $master := include "pontoon-redis.master" . | fromJson -}}
+{{- $given := include "pontoon-redis.merge" (list . $master.podLabels .Values.commonLabels) | fromYaml -}}
 app.kubernetes.io/name: {{ get $given "app.kubernetes.io/name" | default (include "pontoon-redis.name" .) | quote }}
 app.kubernetes.io/instance: {{ get $given "app.kubernetes.io/instance" | default .Release.Name | quote }}
-app.kubernetes.io/component: master
+{{- end }}
+
+{{/* A StatefulSet's selector cannot change, so this one equals that of Bitnami's chart. */}}
+{{- define "pontoon-redis.selector" -}}
+{{ include "pontoon-redis.releaseSelector" . }}
+app.kubernetes.io/component: {{ include "pontoon-redis.component" . }}
+{{- end }}
+
+{{- define "pontoon-redis.witnessSelector" -}}
+{{ include "pontoon-redis.releaseSelector" . }}
+app.kubernetes.io/component: witness
+{{- end }}
+
+{{/* Prints a label selector for all members as JSON. */}}
+{{- define "pontoon-redis.memberSelector" -}}
+{{- if (.Values.witness).enabled -}}
+{{- $components := dict "key" "app.kubernetes.io/component" "operator" "In" "values" (list (include "pontoon-redis.component" .) "witness") -}}
+{{- dict "matchLabels" (include "pontoon-redis.releaseSelector" . | fromYaml) "matchExpressions" (list $components) | toJson -}}
+{{- else -}}
+{{- dict "matchLabels" (include "pontoon-redis.selector" . | fromYaml) | toJson -}}
+{{- end -}}
 {{- end }}
 
 {{/* Takes (list $ SUFFIX ANNOTATIONS...). */}}
@@ -68,6 +116,13 @@ annotations: {{- toYaml . | nindent 2 }}
 {{- end }}
 {{- end }}
 
+{{/* Takes (list $ COMPONENT SUFFIX ANNOTATIONS...), for an object of another component. */}}
+{{- define "pontoon-redis.metadataOf" -}}
+{{- $metadata := include "pontoon-redis.metadata" (prepend (slice . 2) (first .)) | fromYaml -}}
+{{- $_ := set $metadata.labels "app.kubernetes.io/component" (index . 1) -}}
+{{- toYaml $metadata -}}
+{{- end }}
+
 {{/* Takes (list $ API_VERSION KIND SUFFIX). It prints {} if there is no such object or cluster. */}}
 {{- define "pontoon-redis.installed" -}}
 {{- $root := first . -}}
@@ -75,35 +130,57 @@ annotations: {{- toYaml . | nindent 2 }}
 {{- lookup (index . 1) (index . 2) (include "pontoon-redis.namespace" $root) $name | toJson -}}
 {{- end }}
 
+{{/* The number of nodes, including a witness. */}}
 {{- define "pontoon-redis.replicas" -}}
-{{- .Values.replicaCount | default (eq .Values.architecture "replication" | ternary 3 1) -}}
+{{- $default := eq .Values.architecture "replication" | ternary 3 1 -}}
+{{- if (.Values.sentinel).enabled }}{{ $default = dig "replicaCount" 3 (.Values.replica | default dict) }}{{ end -}}
+{{- .Values.replicaCount | default $default -}}
+{{- end }}
+
+{{/* The number of nodes that hold data. */}}
+{{- define "pontoon-redis.servers" -}}
+{{- if (.Values.witness).enabled }}2{{ else }}{{ include "pontoon-redis.replicas" . }}{{ end -}}
 {{- end }}
 
 {{- define "pontoon-redis.members" -}}
 {{- .Values.group.members | default (include "pontoon-redis.replicas" .) -}}
 {{- end }}
 
-{{/* One node runs alone, and keeps only Redis's files, unless group.members asks for a group. */}}
+{{/* One node runs alone, and keeps only Redis's files, unless a value needs a group of one. */}}
 {{- define "pontoon-redis.mode" -}}
-{{- $isAlone := and (eq (include "pontoon-redis.replicas" .) "1") (not .Values.group.members) -}}
+{{- $isAlone := and (eq (include "pontoon-redis.replicas" .) "1") (not .Values.group.members) (not (.Values.backup).url) -}}
 {{- ternary "alone" "group" $isAlone -}}
 {{- end }}
 
 {{/* Bitnami's chart has this Service by default, so an upgrade keeps it for its clients. */}}
 {{- define "pontoon-redis.hasReplicasService" -}}
 {{- $installed := include "pontoon-redis.installed" (list . "v1" "Service" "-replicas") | fromJson -}}
-{{- if or (eq .Values.architecture "replication") $installed }}true{{ end -}}
+{{- if and (not (.Values.sentinel).enabled) (or (eq .Values.architecture "replication") $installed) }}true{{ end -}}
+{{- end }}
+
+{{/*
+Whether a pod asks its server before it stops. A ready pod may still lack data, which matters if
+there is only one other copy or no volume, and Kubernetes replaces the witness at the same time.
+*/}}
+{{- define "pontoon-redis.asksBeforeStop" -}}
+{{- $master := include "pontoon-redis.master" . | fromJson -}}
+{{- if or (.Values.witness).enabled (not $master.persistence.enabled) }}true{{ end -}}
+{{- end }}
+
+{{- define "pontoon-redis.statusPort" -}}
+{{- ((.Values.metrics).containerPorts).http | default 9121 -}}
 {{- end }}
 
 {{- define "pontoon-redis.dnsPolicy" -}}
-{{- $extra := include "pontoon-redis.merge" (list . .Values.master.extraPodSpec) | fromYaml -}}
-{{- $policy := coalesce .Values.master.dnsPolicy $extra.dnsPolicy "ClusterFirst" -}}
+{{- $master := include "pontoon-redis.master" . | fromJson -}}
+{{- $extra := include "pontoon-redis.merge" (list . $master.extraPodSpec) | fromYaml -}}
+{{- $policy := coalesce $master.dnsPolicy $extra.dnsPolicy "ClusterFirst" -}}
 {{- /* Kubernetes gives a pod in the host's network the host's DNS server. */ -}}
 {{- and (eq $policy "ClusterFirst") (not (empty $extra.hostNetwork)) | ternary "Default" $policy -}}
 {{- end }}
 
 {{- define "pontoon-redis.peerPort" -}}
-{{- add .Values.master.containerPorts.redis 10000 -}}
+{{- add (include "pontoon-redis.master" . | fromJson).containerPorts.redis 10000 -}}
 {{- end }}
 
 {{/* The password in the values, if any. */}}
@@ -156,7 +233,11 @@ Secret and a parent's templates get the same one.
 {{- $shared := .Values.serviceAccount | default dict -}}
 {{- $own := .Values.master.serviceAccount -}}
 {{- $account := dict "name" "default" -}}
-{{- if $own.create -}}
+{{- if (.Values.sentinel).enabled -}}
+{{- /* Bitnami's Sentinel mode has only the shared account. */ -}}
+{{- $own = mergeOverwrite (deepCopy $own) $shared -}}
+{{- if $own.create }}{{ $account = merge $own (dict "name" $name) }}{{ end -}}
+{{- else if $own.create -}}
 {{- $account = merge (deepCopy $own) (dict "name" (print $name "-master")) -}}
 {{- else if $shared.create -}}
 {{- $account = merge (deepCopy $shared) (dict "name" $name) -}}
@@ -201,7 +282,7 @@ requests: { cpu: 100m, memory: 128Mi }
 {{- end }}
 
 {{- define "pontoon-redis.dataMount" -}}
-{{- $persistence := .Values.master.persistence -}}
+{{- $persistence := (include "pontoon-redis.master" . | fromJson).persistence -}}
 name: redis-data
 mountPath: {{ quote $persistence.path }}
 {{- if $persistence.subPath }}
@@ -213,7 +294,7 @@ subPathExpr: {{ quote $persistence.subPathExpr }}
 
 {{/* The init container for volumes to which Kubernetes does not apply fsGroup. */}}
 {{- define "pontoon-redis.volumePermissions" -}}
-{{- $master := .Values.master -}}
+{{- $master := include "pontoon-redis.master" . | fromJson -}}
 {{- $settings := .Values.volumePermissions -}}
 {{- $context := $settings.containerSecurityContext | default dict -}}
 {{- $owner := printf "%d:%d" (int64 $master.containerSecurityContext.runAsUser) (int64 $master.podSecurityContext.fsGroup) -}}
@@ -252,23 +333,25 @@ volumeMounts:
 {{- (last .).enabled | default false | ternary $context dict | toYaml -}}
 {{- end }}
 
+{{/* The witness has the same rules, which keep it away from the servers. */}}
 {{- define "pontoon-redis.affinity" -}}
+{{- $master := include "pontoon-redis.master" . | fromJson -}}
 {{- $selector := include "pontoon-redis.selector" . | fromYaml -}}
 {{- $peers := dict "topologyKey" "kubernetes.io/hostname" "labelSelector" (dict "matchLabels" $selector) -}}
-{{- $preset := .Values.master.nodeAffinityPreset -}}
+{{- $preset := $master.nodeAffinityPreset -}}
 {{- $machines := dict "matchExpressions" (list (dict "key" $preset.key "operator" "In" "values" $preset.values)) -}}
-{{- if eq .Values.master.podAntiAffinityPreset "hard" }}
+{{- if eq $master.podAntiAffinityPreset "hard" }}
 podAntiAffinity:
   requiredDuringSchedulingIgnoredDuringExecution: [{{ toJson $peers }}]
-{{- else if .Values.master.podAntiAffinityPreset }}
+{{- else if $master.podAntiAffinityPreset }}
 podAntiAffinity:
   preferredDuringSchedulingIgnoredDuringExecution:
     - { weight: 100, podAffinityTerm: {{ toJson $peers }} }
 {{- end }}
-{{- if eq .Values.master.podAffinityPreset "hard" }}
+{{- if eq $master.podAffinityPreset "hard" }}
 podAffinity:
   requiredDuringSchedulingIgnoredDuringExecution: [{{ toJson $peers }}]
-{{- else if .Values.master.podAffinityPreset }}
+{{- else if $master.podAffinityPreset }}
 podAffinity:
   preferredDuringSchedulingIgnoredDuringExecution:
     - { weight: 1, podAffinityTerm: {{ toJson $peers }} }

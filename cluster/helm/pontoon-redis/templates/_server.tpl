@@ -4,7 +4,7 @@ depend on the number of nodes.
 */}}
 
 {{- define "pontoon-redis.files" -}}
-{{- $master := .Values.master -}}
+{{- $master := include "pontoon-redis.master" . | fromJson -}}
 {{- $port := int $master.containerPorts.redis -}}
 {{- $tls := .Values.tls -}}
 {{- $certificate := print "/etc/pontoon/tls/" ($tls.certFilename | default "tls.crt") -}}
@@ -55,6 +55,7 @@ start.sh: |
   # serve clients with data of its own.
   mode=group
   case $(cat /etc/pontoon/secrets/pod-name) in
+  *-witness-0) ;;
   *-0)
       mode=$(cat /etc/pontoon/members/mode)
       stop_when_mode_changes &
@@ -67,6 +68,9 @@ start.sh: |
   requirepass "$escaped"
   {{- if regexMatch "(?i)(replica|slave)of" (print .Values.commonConfiguration $master.configuration $master.extraFlags) }}
   masterauth "$escaped"
+  {{- end }}
+  {{- if and (.Values.sentinel).enabled .Values.auth.enabled .Values.auth.sentinel }}
+  pontoon-sentinel-pass "$escaped"
   {{- end }}
   $membership
   include /etc/pontoon/server/server.conf
@@ -91,10 +95,43 @@ ready.sh: |
   *PONG | *NOAUTH* | *NOPERM*) ;;
   *) exit 1 ;;
   esac
+{{- if include "pontoon-redis.asksBeforeStop" . }}
+stoppable.sh: |
+  # Waits until the group has been able to spare this member for $1 seconds in a row. It leaves half
+  # of the grace period to the server. A member that does not serve has no reason to wait.
+  [ "$(wc -l </etc/pontoon/members/members)" -gt 1 ] || exit 0
+
+  succeeds() (
+      exec 3<>/dev/tcp/127.0.0.1/{{ include "pontoon-redis.statusPort" . }} &&
+          printf 'GET %s HTTP/1.0\r\n\r\n' "$1" >&3 &&
+          read -r -t 2 _ status _ <&3 && [ "$status" = 200 ]
+  ) 2>/dev/null
+
+  calm=0
+  while [ $SECONDS -lt {{ div $master.terminationGracePeriodSeconds 2 }} ]; do
+      if succeeds /stoppable || ! succeeds /readyz; then calm=$((calm + 1)); else calm=0; fi
+      [ $calm -le "$1" ] || break
+      sleep 1
+  done
+{{- end }}
 group.conf: |
   pontoon-secret-file /etc/pontoon/secrets/group-secret
   pontoon-members-file /etc/pontoon/members/members
   include /etc/pontoon/members/recover.conf
+  {{- if (.Values.witness).enabled }}
+  include /etc/pontoon/members/witness.conf
+  {{- end }}
+  {{- if not $master.persistence.enabled }}
+  pontoon-ephemeral yes
+  {{- end }}
+  {{- if and (include "pontoon-redis.asksBeforeStop" .) (not (.Values.metrics).enabled) }}
+  pontoon-status-port {{ include "pontoon-redis.statusPort" . }}
+  {{- end }}
+  {{- if (.Values.backup).url }}
+  pontoon-backup {{ include "pontoon-redis.render" (list . .Values.backup.url) | quote }}
+  pontoon-backup-key-file /etc/pontoon/secrets/backup-key
+  pontoon-backup-days {{ int .Values.backup.retentionDays }}
+  {{- end }}
 server.conf: |
   dir {{ quote $master.persistence.path }}
   protected-mode no
@@ -110,9 +147,16 @@ server.conf: |
   {{- else }}
   port {{ $port }}
   {{- end }}
+  {{- if (.Values.metrics).enabled }}
+  pontoon-status-port {{ include "pontoon-redis.statusPort" . }}
+  {{- end }}
+  {{- if (.Values.sentinel).enabled }}
+  pontoon-sentinel-port {{ .Values.sentinel.containerPorts.sentinel }}
+  pontoon-sentinel-name {{ include "pontoon-redis.render" (list . .Values.sentinel.masterSet) | quote }}
+  {{- end }}
   {{- if .Values.existingConfigmap }}
   include /etc/pontoon/existing/redis.conf
-  include /etc/pontoon/existing/master.conf
+  include /etc/pontoon/existing/{{ if (.Values.sentinel).enabled }}replica{{ else }}master{{ end }}.conf
   {{- else }}
   {{- range compact (list .Values.commonConfiguration $master.configuration) }}
   {{- include "pontoon-redis.render" (list $ .) | nindent 2 }}

@@ -3,8 +3,30 @@
 {{/* Prints one problem on each line. */}}
 {{- define "pontoon-redis.unsupportedValues" -}}
 {{- $rules := .Files.Get "value-rules.yaml" | fromYaml -}}
+{{- $refused := $rules.refused -}}
+{{- $known := .Values.ignoredValues | default list -}}
 
-{{- range $path, $fix := $rules.refused -}}
+{{- range $feature, $sections := $rules.features -}}
+{{- if (get $.Values $feature | default dict).enabled -}}
+{{- $refused = merge $refused (get $rules.refusedWith $feature) -}}
+{{- else -}}
+{{- $known = concat $known $sections -}}
+{{- end -}}
+{{- end -}}
+
+{{- if (.Values.sentinel).enabled -}}
+{{- range list $refused $rules.used $rules.harmless -}}
+{{- $table := . -}}
+{{- range $path, $text := deepCopy . -}}
+{{- if hasPrefix "master" $path -}}
+{{- $twin := trimPrefix "master" $path | print "replica" -}}
+{{- $_ := print (get $table $twin) " " $text | trim | set $table $twin -}}
+{{- end -}}
+{{- end -}}
+{{- end -}}
+{{- end -}}
+
+{{- range $path, $fix := $refused -}}
 {{- $value := $.Values -}}
 {{- range splitList "." $path -}}
 {{- $value = get (kindIs "map" $value | ternary $value dict) . -}}
@@ -14,7 +36,7 @@
 {{- end -}}
 {{- end -}}
 
-{{- $known := concat (keys $rules.refused) (.Values.ignoredValues | default list) -}}
+{{- $known = concat $known (keys $refused) -}}
 {{- range list $rules.used $rules.harmless -}}
 {{- range $section, $names := . -}}
 {{- range splitList " " $names -}}

@@ -3,7 +3,10 @@ Refuses the values and upgrades that would lose a restriction, data or the major
 object, and reports all problems at once. value-rules.yaml has the rules that need no condition.
 */ -}}
 {{- $values := .Values -}}
-{{- $master := $values.master -}}
+{{- $master := include "pontoon-redis.master" . | fromJson -}}
+{{- $component := include "pontoon-redis.component" . -}}
+{{- $hasSentinel := ($values.sentinel).enabled -}}
+{{- $hasWitness := ($values.witness).enabled -}}
 {{- $replicas := include "pontoon-redis.replicas" . | int -}}
 {{- $name := include "pontoon-redis.fullname" . -}}
 {{- $isGroup := eq (include "pontoon-redis.mode" .) "group" -}}
@@ -83,11 +86,49 @@ object, and reports all problems at once. value-rules.yaml has the rules that ne
 {{- if and (hasKey $master "count") (ne (toString $master.count) "1") -}}
 {{- $problems = append $problems "master.count must be 1. Set replicaCount to 3 for three nodes." -}}
 {{- end -}}
-{{- if and (gt $replicas 1) (or (not $master.persistence.enabled) $master.persistence.existingClaim) -}}
-{{- $problems = append $problems "Each of three nodes needs its own volume. Enable master.persistence without existingClaim, or set replicaCount to 1." -}}
+{{- if not (has $replicas (list 1 3)) -}}
+{{- $problems = append $problems "replica.replicaCount must be 1 or 3. For two nodes with data, set it to 3, and set witness.enabled." -}}
+{{- end -}}
+{{- if and (gt $replicas 1) $master.persistence.enabled $master.persistence.existingClaim -}}
+{{- $problems = append $problems "Each of three nodes needs its own volume. Remove master.persistence.existingClaim, or set replicaCount to 1." -}}
+{{- end -}}
+{{- if and $hasWitness (or (ne $replicas 3) (not $master.persistence.enabled)) -}}
+{{- $problems = append $problems "witness.enabled needs replicaCount=3, which includes the witness, and master.persistence.enabled." -}}
 {{- end -}}
 {{- if gt (include "pontoon-redis.members" . | int) $replicas -}}
 {{- $problems = append $problems "group.members cannot exceed replicaCount." -}}
+{{- end -}}
+
+{{- /* Backups and metrics that would seem to work. */ -}}
+{{- $backupUrl := include "pontoon-redis.render" (list . ($values.backup).url) -}}
+{{- if and $backupUrl (not $values.backup.keySecret) -}}
+{{- $problems = append $problems "backup.url needs backup.keySecret. The chart generates no key, because it would be lost with the cluster. Put the output of `openssl rand -hex 32` into a Secret's key backup-key, and keep a copy elsewhere." -}}
+{{- end -}}
+{{- $isReachable := regexMatch "^(s3|az|gs)://." $backupUrl -}}
+{{- range $lists.extraVolumeMounts -}}
+{{- $isReachable = or $isReachable (hasPrefix (print (trimSuffix "/" .mountPath) "/") (print $backupUrl "/")) -}}
+{{- end -}}
+{{- if and $backupUrl (not $isReachable) -}}
+{{- $problems = append $problems (printf "backup.url %q must start with s3://, az:// or gs://, or be a directory in master.extraVolumeMounts that all pods share." $backupUrl) -}}
+{{- end -}}
+{{- if or ($values.metrics).enabled (and $isGroup (include "pontoon-redis.asksBeforeStop" .)) -}}
+{{- range $sidecar := $lists.sidecars -}}
+{{- range .ports -}}
+{{- if eq (toString .containerPort) (include "pontoon-redis.statusPort" $) -}}
+{{- $problems = append $problems (printf "The container %q uses the port %v, which is the server's status port. Change metrics.containerPorts.http." $sidecar.name .containerPort) -}}
+{{- end -}}
+{{- end -}}
+{{- end -}}
+{{- end -}}
+{{- if and ($values.metrics).enabled $values.metrics.serviceMonitor.enabled (not $values.metrics.service.enabled) -}}
+{{- $problems = append $problems "metrics.serviceMonitor needs metrics.service.enabled. Without the Service, use metrics.podMonitor." -}}
+{{- end -}}
+{{- if and ($values.metrics).enabled $values.metrics.prometheusRule.enabled (not $lists.sidecars) -}}
+{{- range include "pontoon-redis.render" (list . ($values.metrics.prometheusRule.rules | default "[]")) | fromYamlArray -}}
+{{- with regexFind "\\bredis_[a-z_]+" (toString .expr) -}}
+{{- $problems = append $problems (printf "metrics.prometheusRule.rules uses %s, a metric of redis_exporter, so that rule would never fire. Remove it, because the chart adds Pontoon's rules, or use a name from docs/reference/metrics.md." .) -}}
+{{- end -}}
+{{- end -}}
 {{- end -}}
 
 {{- /* With a connection to the cluster, even an empty list has fields. */ -}}
@@ -105,33 +146,51 @@ object, and reports all problems at once. value-rules.yaml has the rules that ne
 {{- end -}}
 
 {{- /* Upgrades. Helm can check them only when it has a connection to the cluster. */ -}}
-{{- $set := include "pontoon-redis.installed" (list . "apps/v1" "StatefulSet" "-master") | fromJson -}}
+{{- $set := include "pontoon-redis.installed" (list . "apps/v1" "StatefulSet" (print "-" $component)) | fromJson -}}
 {{- $list := include "pontoon-redis.installed" (list . "v1" "ConfigMap" "-members") | fromJson -}}
-{{- if and (gt $replicas 1) (ne (dig "spec" "podManagementPolicy" "Parallel" $set) "Parallel") -}}
+{{- $namespace := include "pontoon-redis.namespace" . -}}
+{{- $claim := include "pontoon-redis.render" (list . $master.persistence.existingClaim) -}}
+{{- if and (not $hasSentinel) (gt $replicas 1) (ne (dig "spec" "podManagementPolicy" "Parallel" $set) "Parallel") -}}
 {{- $first := empty $list | ternary "Upgrade with replicaCount=1 first. Then run" "Run" -}}
 {{- $problems = append $problems (printf "The StatefulSet from Bitnami's chart starts its pods one at a time, which three nodes cannot do. %s `kubectl delete statefulset %s --namespace %s --cascade=orphan`, which keeps the pod and its volume, and repeat this upgrade." $first $set.metadata.name $set.metadata.namespace) -}}
 {{- end -}}
 {{- if and (gt $replicas 1) (eq (dig "data" "mode" "" $list) "alone") -}}
 {{- /* The rollout waits for the new pods, so the first pod must join them with its old volumes. */ -}}
-{{- $pod := include "pontoon-redis.installed" (list . "v1" "Pod" "-master-0") | fromJson -}}
+{{- $pod := include "pontoon-redis.installed" (list . "v1" "Pod" (printf "-%s-0" $component)) | fromJson -}}
 {{- if and $pod (not (contains (printf "\"name\":%q" (include "pontoon-redis.groupSecretName" .)) (toJson $pod.spec.volumes))) -}}
 {{- $problems = append $problems "The first pod does not mount the group's Secret yet. Change group.existingSecret in an upgrade of its own, before you raise replicaCount." -}}
 {{- end -}}
+{{- if and $pod $backupUrl -}}
+{{- $problems = append $problems "The first pod does not mount the backups' key yet. Set backup.url in an upgrade of its own, before you raise replicaCount." -}}
+{{- end -}}
+{{- end -}}
+{{- if and $list (dig "spec" "volumeClaimTemplates" list $set) (not $master.persistence.enabled) -}}
+{{- /* Kubernetes would refuse the StatefulSet only after the members' files had been changed. */ -}}
+{{- $problems = append $problems "master.persistence.enabled cannot be turned off, because the pods have volume claims. Install another release." -}}
+{{- end -}}
+{{- $hadWitness := dig "data" "witness.conf" "" $list -}}
+{{- $hadThree := dig "data" "members" "" $list | trim | contains "\n" -}}
+{{- if and $hadThree (eq (include "pontoon-redis.members" .) "3") (ne (empty $hadWitness) (not $hasWitness)) -}}
+{{- $problems = append $problems "Changing witness.enabled would replace one member and restart the others at once. Upgrade with group.members=1 first, and wait until only the first pod is ready." -}}
+{{- end -}}
+{{- if and $hadWitness (not $hasWitness) (ne (include "pontoon-redis.members" .) "3") -}}
+{{- $problems = append $problems "The witness must run until it has left the group. Keep witness.enabled in the upgrade that sets group.members=1." -}}
 {{- end -}}
 {{- if and $list (eq $replicas 1) (gt (dig "status" "readyReplicas" 0 $set | int) 1) -}}
 {{- $problems = append $problems "Removing two of three members at once would leave no majority. Upgrade with replicaCount=3 and group.members=1 first, and wait until only the first pod is ready." -}}
 {{- end -}}
 
 {{- /* With Sentinel, or as a Deployment, Bitnami's chart keeps the data in other claims. */ -}}
-{{- if not $set -}}
-{{- $namespace := include "pontoon-redis.namespace" . -}}
-{{- $claim := include "pontoon-redis.render" (list . $master.persistence.existingClaim) -}}
+{{- if and (not $set) (not $hasSentinel) -}}
 {{- $claims := dict -}}
 {{- range list "master" "master-0" "node-0" -}}
 {{- $_ := lookup "v1" "PersistentVolumeClaim" $namespace (printf "redis-data-%s-%s" $name .) | set $claims . -}}
 {{- end -}}
 {{- $deployed := get $claims "master" -}}
-{{- if include "pontoon-redis.installed" (list . "apps/v1" "StatefulSet" "-node") | fromJson -}}
+{{- $nodes := include "pontoon-redis.installed" (list . "apps/v1" "StatefulSet" "-node") | fromJson -}}
+{{- if and $nodes $list -}}
+{{- $problems = append $problems "Turning sentinel.enabled off would rename the pods, which would start on new, empty volume claims. Keep it: clients need no Sentinel to use its Service." -}}
+{{- else if $nodes -}}
 {{- $problems = append $problems (printf "The release runs Sentinel, whose pods use other volume claims. Stop the clients, and note which pod is the master. Run `kubectl delete statefulset %s-node --namespace %s --cascade=orphan`, and delete its pods. Then set master.persistence.existingClaim to the master's claim, such as redis-data-%s-node-0, and repeat this upgrade." $name $namespace $name) -}}
 {{- else if and (get $claims "node-0") (not $claim) (not (get $claims "master-0")) -}}
 {{- $problems = append $problems (printf "The server would start empty, although Sentinel's pods have left data. Set master.persistence.existingClaim to the claim of their last master, such as redis-data-%s-node-0. To start empty, delete those claims." $name) -}}
@@ -147,6 +206,48 @@ object, and reports all problems at once. value-rules.yaml has the rules that ne
 {{- end -}}
 {{- end -}}
 
+{{- /* Every pod of Bitnami's Sentinel mode has data, and a group starts from only one copy. */ -}}
+{{- if and $hasSentinel $set (not $list) -}}
+{{- $problems = append $problems (printf "The release runs Bitnami's Sentinel, whose pods cannot join a group one at a time. Stop the clients, and note which pod is the master. Run `kubectl delete statefulset %s-node --namespace %s --cascade=orphan`, and delete its pods and the replicas' volume claims. Then repeat this upgrade." $name $namespace) -}}
+{{- else if and $hasSentinel (not $set) -}}
+{{- $servers := include "pontoon-redis.servers" . | int -}}
+{{- $foreign := list -}}
+{{- $pods := list -}}
+{{- $hasClaim := not (empty $claim) -}}
+{{- range until 10 -}}
+{{- with lookup "v1" "Pod" $namespace (printf "%s-node-%d" $name .) -}}
+{{- if not (contains "pontoon-members" (toJson .spec)) }}{{ $pods = append $pods .metadata.name }}{{ end -}}
+{{- end -}}
+{{- $found := lookup "v1" "PersistentVolumeClaim" $namespace (printf "redis-data-%s-node-%d" $name .) -}}
+{{- $hasClaim = or $hasClaim (and $found (lt . $servers) $master.persistence.enabled) -}}
+{{- if and $found (not (dig "metadata" "labels" "pontoon.dev/member" "" $found)) -}}
+{{- $foreign = append $foreign $found.metadata.name -}}
+{{- end -}}
+{{- end -}}
+{{- if and (gt (len $foreign) 1) (not $claim) -}}
+{{- $problems = append $problems (printf "The claims %s all have data of Sentinel's pods, and a replica's may be outdated. Keep only the claim of the last master." (join ", " $foreign)) -}}
+{{- else if and $foreign (not $hasClaim) -}}
+{{- $problems = append $problems (printf "The servers would start empty, because none of them would mount the claim %s. Keep persistence, and the master among the first %d pods, or name the claim in replica.persistence.existingClaim of one node. To start empty, delete it." (first $foreign) $servers) -}}
+{{- end -}}
+{{- if $pods -}}
+{{- $problems = append $problems (printf "The pods %s of Bitnami's Sentinel still exist. Delete them, and repeat this upgrade." (join ", " $pods)) -}}
+{{- end -}}
+
+{{- $hasMaster := false -}}
+{{- range list "StatefulSet" "Deployment" -}}
+{{- $hasMaster = or $hasMaster (include "pontoon-redis.installed" (list $ "apps/v1" . "-master") | fromJson) -}}
+{{- end -}}
+{{- range list "master" "master-0" -}}
+{{- $hasMaster = or $hasMaster (and (not $hasClaim) (lookup "v1" "PersistentVolumeClaim" $namespace (printf "redis-data-%s-%s" $name .))) -}}
+{{- end -}}
+{{- if $hasMaster -}}
+{{- $problems = append $problems (printf "Turning sentinel.enabled on would rename the pods, which would start without the data of %s-master. Leave it off, or install another release. To start empty, delete the old pods' controller and volume claims." $name) -}}
+{{- end -}}
+{{- end -}}
+
+{{- if and $problems $hasSentinel -}}
+{{- $problems = append $problems "With sentinel.enabled, a value under `replica` overrides that under `master`, so check both." -}}
+{{- end -}}
 {{- with $problems -}}
 {{- fail (print "\n\nThe chart pontoon-redis cannot be installed with these values:\n- " (join "\n- " .)) -}}
 {{- end -}}

@@ -6,7 +6,8 @@ the policy, as with Bitnami's chart, unless another policy covers the whole name
 {{- $policy := .Values.networkPolicy -}}
 {{- /* Older versions of Bitnami's chart restrict egress whenever extraEgress is set. */ -}}
 {{- $allowsEgress := kindIs "bool" $policy.allowExternalEgress | ternary $policy.allowExternalEgress (empty $policy.extraEgress) -}}
-{{- $hasRules := or (not $policy.allowExternal) (not $allowsEgress) $policy.extraIngress -}}
+{{- $restrictsMetrics := and (.Values.metrics).enabled (eq (toString ($policy.metrics).allowExternal) "false") -}}
+{{- $hasRules := or (not $policy.allowExternal) (not $allowsEgress) $policy.extraIngress $restrictsMetrics -}}
 {{- $isEnabled := $policy.enabled -}}
 {{- if not (kindIs "bool" $isEnabled) -}}
 {{- $isNew := include "pontoon-redis.installed" (list . "v1" "Service" "-headless") | fromJson | empty -}}
@@ -19,7 +20,11 @@ the policy, as with Bitnami's chart, unless another policy covers the whole name
 {{- $isEnabled = or $hasRules (and $isNew (not $isCovered)) (include "pontoon-redis.installed" (list . "networking.k8s.io/v1" "NetworkPolicy" "") | fromJson) -}}
 {{- end -}}
 {{- if $isEnabled -}}
-{{- $members := dict "matchLabels" (include "pontoon-redis.selector" . | fromYaml) | toJson -}}
+{{- $members := include "pontoon-redis.memberSelector" . -}}
+{{- $ports := list (dict "port" (include "pontoon-redis.master" . | fromJson).containerPorts.redis) -}}
+{{- if (.Values.sentinel).enabled -}}
+{{- $ports = append $ports (dict "port" .Values.sentinel.containerPorts.sentinel) -}}
+{{- end -}}
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata: {{- include "pontoon-redis.metadata" (list . "") | nindent 2 }}
@@ -27,8 +32,7 @@ spec:
   podSelector: {{ $members }}
   policyTypes: [Ingress, Egress]
   ingress:
-    - ports:
-        - port: {{ .Values.master.containerPorts.redis }}
+    - ports: {{- toYaml $ports | nindent 8 }}
       {{- if not $policy.allowExternal }}
       from:
         - podSelector:
@@ -41,11 +45,22 @@ spec:
             matchLabels: {{- include "pontoon-redis.merge" (list . $policy.ingressNSPodMatchLabels) | nindent 14 }}
         {{- end }}
       {{- end }}
-    - ports:
-        - port: {{ .Values.master.containerPorts.redis }}
+    - ports: {{- toYaml $ports | nindent 8 }}
         - port: {{ include "pontoon-redis.peerPort" . }}
       from:
         - podSelector: {{ $members }}
+    {{- if and (.Values.metrics).enabled (not $restrictsMetrics) }}
+    - ports:
+        - port: {{ include "pontoon-redis.statusPort" . }}
+    {{- else if and $restrictsMetrics (or $policy.metrics.ingressNSMatchLabels $policy.metrics.ingressNSPodMatchLabels) }}
+    - ports:
+        - port: {{ include "pontoon-redis.statusPort" . }}
+      from:
+        - namespaceSelector:
+            matchLabels: {{- include "pontoon-redis.merge" (list . $policy.metrics.ingressNSMatchLabels) | nindent 14 }}
+          podSelector:
+            matchLabels: {{- include "pontoon-redis.merge" (list . $policy.metrics.ingressNSPodMatchLabels) | nindent 14 }}
+    {{- end }}
     {{- with $policy.extraIngress }}
     {{- include "pontoon-redis.render" (list $ .) | nindent 4 }}
     {{- end }}

@@ -1,14 +1,31 @@
 {{- /*
-The pods. Their template does not depend on the number of nodes, so growing replaces no pod.
+The pods. Their template does not depend on the number of nodes, so growing replaces no pod. The
+witness has a StatefulSet of its own, because only its labels can keep a Service from selecting it.
 
 Two immutable fields are taken from an installed StatefulSet, which lets `helm upgrade` replace
 Bitnami's chart in place: podManagementPolicy and the labels of the volume claims.
 */ -}}
+{{- range $component := compact (list (include "pontoon-redis.component" .) (and (.Values.witness).enabled "witness")) -}}
+{{- with $ -}}
+{{- $isWitness := eq $component "witness" -}}
 {{- $name := include "pontoon-redis.fullname" . -}}
-{{- $master := .Values.master -}}
+{{- $master := include (ternary "pontoon-redis.witness" "pontoon-redis.master" $isWitness) . | fromJson -}}
 {{- $persistence := $master.persistence -}}
-{{- $selector := include "pontoon-redis.selector" . -}}
-{{- $installed := include "pontoon-redis.installed" (list . "apps/v1" "StatefulSet" "-master") | fromJson -}}
+{{- $selector := include (ternary "pontoon-redis.witnessSelector" "pontoon-redis.selector" $isWitness) . -}}
+{{- $installed := include "pontoon-redis.installed" (list . "apps/v1" "StatefulSet" (print "-" $component)) | fromJson -}}
+
+{{- $metrics := dict -}}
+{{- if (.Values.metrics).enabled -}}
+{{- $metrics = pick .Values.metrics "podLabels" "podAnnotations" -}}
+{{- $_ := set $metrics "scraping" (dict "prometheus.io/scrape" "true" "prometheus.io/port" (include "pontoon-redis.statusPort" .)) -}}
+{{- end -}}
+
+{{- $hooks := include "pontoon-redis.merge" (list . $master.lifecycleHooks) | fromYaml -}}
+{{- if and (include "pontoon-redis.asksBeforeStop" .) (not $hooks.preStop) -}}
+{{- /* The witness waits longer than the gaps in a rollout of the servers, so it stops last. */ -}}
+{{- $command := list "bash" "/etc/pontoon/server/stoppable.sh" (ternary "15" "0" $isWitness) -}}
+{{- $_ := set $hooks "preStop" (dict "exec" (dict "command" $command)) -}}
+{{- end -}}
 
 {{- $checksums := dict -}}
 {{- if .Values.configmapChecksumAnnotations -}}
@@ -39,14 +56,16 @@ Bitnami's chart in place: podManagementPolicy and the labels of the volume claim
 
 {{- $envFrom := list -}}
 {{- with $master.extraEnvVarsCM }}{{ $envFrom = append $envFrom (dict "configMapRef" (dict "name" .)) }}{{ end -}}
-{{- with $master.extraEnvVarsSecret }}{{ $envFrom = append $envFrom (dict "secretRef" (dict "name" .)) }}{{ end -}}
-
+{{- range compact (list $master.extraEnvVarsSecret (and (.Values.backup).url .Values.backup.credentialsSecret)) -}}
+{{- $envFrom = append $envFrom (dict "secretRef" (dict "name" .)) -}}
+{{- end }}
+---
 apiVersion: apps/v1
 kind: StatefulSet
-metadata: {{- include "pontoon-redis.metadata" (list . "-master" $master.annotations) | nindent 2 }}
+metadata: {{- include "pontoon-redis.metadataOf" (list . $component (print "-" $component) $master.annotations) | nindent 2 }}
 spec:
-  replicas: {{ include "pontoon-redis.replicas" . }}
-  serviceName: {{ $name }}-headless
+  replicas: {{ ternary 1 (include "pontoon-redis.servers" .) $isWitness }}
+  serviceName: {{ $name }}-{{ ternary "witness" "headless" $isWitness }}
   {{- /* No pod of three becomes ready alone. checks.yaml refuses another policy for three. */}}
   podManagementPolicy: {{ dig "spec" "podManagementPolicy" "Parallel" $installed }}
   revisionHistoryLimit: {{ $master.revisionHistoryLimit }}
@@ -61,8 +80,8 @@ spec:
     matchLabels: {{- $selector | nindent 6 }}
   template:
     metadata:
-      labels: {{- include "pontoon-redis.merge" (list . $selector $master.podLabels .Values.commonLabels) | nindent 8 }}
-      annotations: {{- include "pontoon-redis.merge" (list . $checksums $master.podAnnotations) | nindent 8 }}
+      labels: {{- include "pontoon-redis.merge" (list . $selector $master.podLabels .Values.commonLabels $metrics.podLabels) | nindent 8 }}
+      annotations: {{- include "pontoon-redis.merge" (list . $checksums $master.podAnnotations $metrics.podAnnotations $metrics.scraping) | nindent 8 }}
     spec:
       serviceAccountName: {{ (include "pontoon-redis.account" . | fromJson).name | quote }}
       automountServiceAccountToken: {{ $master.automountServiceAccountToken }}
@@ -83,20 +102,32 @@ spec:
           {{- end }}
           workingDir: {{ quote $persistence.path }}
           ports:
+            {{- if not $isWitness }}
             - name: redis
               containerPort: {{ $master.containerPorts.redis }}
+            {{- end }}
             - name: peer
               containerPort: {{ include "pontoon-redis.peerPort" . }}
+            {{- if (.Values.sentinel).enabled }}
+            - name: redis-sentinel
+              containerPort: {{ .Values.sentinel.containerPorts.sentinel }}
+            {{- end }}
+            {{- if $metrics }}
+            - name: metrics
+              containerPort: {{ include "pontoon-redis.statusPort" . }}
+            {{- end }}
           securityContext: {{- include "pontoon-redis.securityContext" (list . $master.containerSecurityContext) | nindent 12 }}
-          {{- $container := dict "env" $master.extraEnvVars "envFrom" $envFrom "lifecycle" $master.lifecycleHooks }}
+          {{- $container := dict "env" $master.extraEnvVars "envFrom" $envFrom "lifecycle" $hooks }}
           {{- $_ := set $container "resources" (include "pontoon-redis.resources" $master) }}
-          {{- range $probe, $settings := pick $master "startupProbe" "livenessProbe" }}
+          {{- range $probe, $settings := pick $master "startupProbe" "livenessProbe" "readinessProbe" }}
+          {{- $isReadiness := eq $probe "readinessProbe" }}
+          {{- $check := dict "exec" (dict "command" (list "sh" (print "/etc/pontoon/server/" (ternary "ready.sh" "alive.sh" $isReadiness)))) }}
+          {{- if $isWitness }}
+          {{- $check = dict "httpGet" (dict "path" (ternary "/readyz" "/livez" $isReadiness) "port" (include "pontoon-redis.statusPort" $ | int)) }}
+          {{- end }}
           {{- if $settings.enabled }}
-          {{- $_ := set $container $probe (merge (dict "exec" (dict "command" (list "sh" "/etc/pontoon/server/alive.sh"))) (omit $settings "enabled")) }}
+          {{- $_ := set $container $probe (merge $check (omit $settings "enabled")) }}
           {{- end }}
-          {{- end }}
-          {{- if $master.readinessProbe.enabled }}
-          {{- $_ := set $container "readinessProbe" (merge (dict "exec" (dict "command" (list "sh" "/etc/pontoon/server/ready.sh"))) (omit $master.readinessProbe "enabled")) }}
           {{- end }}
           {{- with $master.customStartupProbe }}{{ $_ := set $container "startupProbe" . }}{{ end }}
           {{- with $master.customLivenessProbe }}{{ $_ := set $container "livenessProbe" . }}{{ end }}
@@ -147,6 +178,13 @@ spec:
                     - key: {{ include "pontoon-redis.secretKey" . | quote }}
                       path: password
               {{- end }}
+              {{- if (.Values.backup).url }}
+              - secret:
+                  name: {{ include "pontoon-redis.render" (list . .Values.backup.keySecret) | quote }}
+                  items:
+                    - key: {{ quote .Values.backup.keySecretKey }}
+                      path: backup-key
+              {{- end }}
         {{- with .Values.existingConfigmap }}
         - name: pontoon-existing
           configMap:
@@ -169,6 +207,11 @@ spec:
             claimName: {{ include "pontoon-redis.render" (list . $persistence.existingClaim) | quote }}
   {{- else }}
   {{- $labels := include "pontoon-redis.merge" (list . $selector $persistence.labels) | fromYaml }}
+  {{- /*
+  The label tells these claims from those of Bitnami's Sentinel mode. Where checks.yaml cannot see
+  the cluster, it also makes Kubernetes refuse to turn that StatefulSet into this one.
+  */}}
+  {{- if eq $component "node" }}{{ $_ := set $labels "pontoon.dev/member" "true" }}{{ end }}
   {{- range dig "spec" "volumeClaimTemplates" list $installed }}{{ $labels = .metadata.labels }}{{ end }}
   volumeClaimTemplates:
     - apiVersion: v1
@@ -185,3 +228,5 @@ spec:
         {{- end }}
         {{- include "pontoon-redis.fields" (list . (pick $persistence "accessModes" "selector" "dataSource")) | trim | nindent 8 }}
   {{- end }}
+{{- end }}
+{{- end }}

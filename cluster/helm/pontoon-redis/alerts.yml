@@ -1,0 +1,1 @@
+../pontoon/alerts/pontoon.yml
