@@ -5,9 +5,14 @@
 #   docker compose up -d
 #
 # The server reads the secret as uid 999, so keep it private through the mode of its directory.
+#
+# The files compose.*.yml add backups, a witness, or members without volumes. PONTOON_FLAGS adds
+# directives, such as `--pontoon-status-port 9121` or `--pontoon-sentinel-port 26379`.
 x-member: &member
   image: "${PONTOON_SERVER_IMAGE:-pontoon-server:local}"
-  command: --pontoon-members redis-1 redis-2 redis-3 --pontoon-secret-file /run/secrets/pontoon
+  command: >-
+    --pontoon-members redis-1 redis-2 redis-3
+    --pontoon-secret-file /run/secrets/pontoon ${PONTOON_FLAGS:-}
   secrets: [pontoon]
   networks:
     default:

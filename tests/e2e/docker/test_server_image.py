@@ -2,6 +2,7 @@
 
 import secrets
 import shutil
+import subprocess
 import sys
 from pathlib import Path
 
@@ -9,7 +10,8 @@ import pytest
 from apps import environments
 
 from containers import BASE, install_base, running_engine
-from harness import CACHE, REPOSITORY, wait_for
+from harness import CACHE, REPOSITORY, stop_process, wait_for
+from kube import programs
 
 pytestmark = [pytest.mark.heavy, pytest.mark.root, pytest.mark.downloads(install=install_base)]
 
@@ -232,20 +234,38 @@ def application_python():
 class Project:
     """The three members of cluster/server/compose.yml, and applications on their network."""
 
-    def __init__(self, docker, directory):
-        self.docker = docker
+    def __init__(self, docker, directory, *additions, **variables):
+        self.docker, self.variables = docker, variables
         self.name = f"p{secrets.token_hex(4)}"
-        self.file = shutil.copy(REPOSITORY / "cluster/server/compose.yml", directory)
-        (directory / "secret").write_text(secrets.token_hex(32))
-        (directory / "secret").chmod(0o644)
+        self.files = []
+        for name in ["compose.yml", *(f"compose.{addition}.yml" for addition in additions)]:
+            self.files += ["-f", shutil.copy(REPOSITORY / "cluster/server" / name, directory)]
+        for name in "secret", "backup-key":
+            (directory / name).write_text(secrets.token_hex(32) + "\n")
+            (directory / name).chmod(0o644)
         self.network = ["--network", f"{self.name}_default"]
-        self.compose("up", "--no-start")
-        self.members = [self.compose("ps", "-aq", member) for member in MEMBERS]
+        self.services = MEMBERS[:2] if "witness" in additions else MEMBERS
+        self.up("--no-start")
+
+    def up(self, *options):
+        self.compose("up", *options)
+        self.members = [self.compose("ps", "-aq", member) for member in self.services]
+
+    def cli(self, *words):
+        """Runs redis-cli in another container, which knows only the alias."""
+        command = ["redis-cli", "-e", "-h", "redis", *words]
+        return self.docker("run", "--rm", *self.network, IMAGE, *command)
+
+    def wait_healthy(self, *containers):
+        def is_healthy(container):
+            return self.docker.state(container)["Health"]["Status"] == "healthy"
+
+        wait_for("health", lambda: all(map(is_healthy, [*self.members, *containers])), 180)
 
     def compose(self, *words):
         has_plugin = self.docker.attempt("docker", "compose", "version").returncode == 0
         command = ["docker", "compose"] if has_plugin else ["docker-compose"]
-        return self.docker.run(*command, "-f", self.file, "-p", self.name, *words)
+        return self.docker.run(*command, *self.files, "-p", self.name, *words, **self.variables)
 
     def start_alone(self, image, member=1):
         """Starts one server on a member's volume, under the same name."""
@@ -347,3 +367,89 @@ def test_rq_and_django_move_to_three_members_and_back(
     docker("start", writer)
     wait_for_progress()
     record_property("figure", f"{len(project.acknowledged(writer))} visits, 20 kills")
+
+
+def fetch(docker, url, method="GET"):
+    return docker.run(*docker.in_network, "curl", "-fsS", "--noproxy", "*", "-X", method, url)
+
+
+def s3_server():
+    programs.ensure("s3", programs.install_python, programs.PYTHON)
+    return programs.PROGRAMS / "s3/bin/moto_server"
+
+
+@pytest.fixture
+def bucket(docker, tmp_path):
+    """The URL of a bucket on the Docker host, whose variables are in backup.env."""
+    bridge = docker.run(*docker.in_network, "ip", "-4", "-brief", "address", "show", "docker0")
+    host = bridge.split()[2].split("/")[0]
+    endpoint = f"http://{host}:9000"
+    (tmp_path / "backup.env").write_text(
+        f"AWS_ENDPOINT_URL={endpoint}\nAWS_ALLOW_HTTP=true\nAWS_REGION=us-east-1\n"
+        "AWS_ACCESS_KEY_ID=test\nAWS_SECRET_ACCESS_KEY=test\n"
+    )
+    command = [*docker.in_network, s3_server(), "--host", host, "--port", "9000"]
+    process = subprocess.Popen(command, stderr=subprocess.DEVNULL)
+    try:
+        wait_for("the S3 server", lambda: fetch(docker, f"{endpoint}/bucket", "PUT") is not None)
+        yield "s3://bucket/group"
+    finally:
+        stop_process(process)
+
+
+@pytest.mark.long
+@pytest.mark.downloads(install=s3_server)
+def test_two_servers_and_a_witness_fail_over_and_restore_their_volumes(docker, bucket, tmp_path):
+    flags = "--pontoon-status-port 9121 --pontoon-sentinel-port 26379"
+    variables = {"PONTOON_BACKUP": bucket, "PONTOON_FLAGS": flags}
+    project = Project(docker, tmp_path, "witness", "backup", **variables)
+    project.up("-d")
+    witness = project.compose("ps", "-q", "witness")
+    project.wait_healthy(witness)
+    assert project.cli("SET", "key", "value") == "OK"
+
+    def address(container):
+        return docker("exec", container, "hostname", "-i")
+
+    servers = {address(member): member for member in project.members}
+    resolved = docker("exec", witness, "getent", "ahostsv4", "redis").splitlines()
+    assert {line.split()[0] for line in resolved} == set(servers)
+
+    def status(container, path):
+        return fetch(docker, f"http://{address(container)}:9121{path}")
+
+    def announced():
+        return project.cli("-p", 26379, "SENTINEL", "get-master-addr-by-name", "mymaster").split()[
+            0
+        ]
+
+    assert 'pontoon_role{role="witness"} 1' in status(witness, "/metrics")
+    first = announced()
+    wait_for("a whole group", lambda: status(servers[first], "/stoppable") is not None)
+    docker("kill", servers.pop(first))
+    wait_for("the other server to be announced", lambda: announced() in servers)
+    assert wait_for("the new primary", lambda: project.cli("APPEND", "key", "s")) == "6"
+
+    docker("exec", servers[announced()], "pontoon", "admin", "backup")
+    project.compose("kill")
+    project.compose("down", "--volumes")
+    assert project.name not in docker("volume", "ls")
+    project.up("-d")
+    project.wait_healthy()
+    assert project.cli("GET", "key") == "values"
+
+
+@pytest.mark.long
+def test_members_without_volumes_continue_when_two_return_empty(docker, tmp_path):
+    project = Project(docker, tmp_path, "ephemeral")
+    project.up("-d")
+    primary = project.wait_for_group()
+    assert project.cli("SET", "key", "value") == "OK"
+
+    docker("rm", "--force", "--volumes", *set(project.members) - {primary})
+    project.up("-d")
+    project.wait_for_group()
+    assert primary in project.members
+    assert docker("inspect", "--format", "{{.RestartCount}}", primary) == "0"
+    assert project.cli("APPEND", "key", "s") == "6"
+    assert f"{project.name}_data" not in docker("inspect", *project.members)
