@@ -51,6 +51,15 @@ impl AdminSession {
         .await
     }
 
+    /// Like [`AdminSession::ask`], for a command that may take any time.
+    ///
+    /// # Errors
+    /// Fails if the session is closed.
+    pub async fn ask_and_wait(&mut self, words: &[&str]) -> io::Result<Value> {
+        self.client.send(&[words]).await?;
+        Ok(self.client.read_reply().await?)
+    }
+
     /// Sends several commands at once and returns one reply for each, error replies included.
     /// Nothing is read until all are sent, so the commands or their replies must be small.
     ///

@@ -17,6 +17,11 @@ use pontoon_control::model::{Health, Role};
 use super::problem::status_and_code;
 use super::user::SessionUser;
 
+pub const STYLE: &str = include_str!("style.css");
+pub const ICON: &str = include_str!("icon.svg");
+/// The parameter of static files, which keeps browsers from using those of an earlier release.
+const VERSION: [(&str, &str); 1] = [("v", env!("CARGO_PKG_VERSION"))];
+
 /// A page, or the error page that replaces it.
 pub(crate) type PageResult = Result<Response, Response>;
 /// The fields that a form sent.
@@ -59,10 +64,24 @@ pub(crate) fn page_with_heading(
     heading: &Html,
     body: &Html,
 ) -> Html {
-    // Add the version to the style sheet and script URLs, so that browsers do not use cached files
-    // from an earlier release.
-    let version = [("v", env!("CARGO_PKG_VERSION"))];
+    let head = html! { script src=(link("/live.js", &VERSION)) defer {} };
+    let content = html! {
+        p #offline .notice.warning role="alert" hidden {
+            "This page has lost its connection to the console, so what it shows may "
+            "be out of date. Services do not depend on the console. Reconnecting…"
+        }
+        (heading)
+        @if let Some(message) = caller.and_then(|p| p.notice.as_deref()) { (success(message)) }
+        (body)
+        p #announcement .hidden aria-live="polite" {}
+    };
+    let navigation = html! { @if let Some(caller) = caller { (navigation(caller)) } };
+    document(title, &head, &navigation, &content)
+}
 
+/// Renders a whole page. Its server must have [`STYLE`] at `/style.css` and [`ICON`] at
+/// `/icon.svg`.
+pub fn document(title: &str, head: &Html, navigation: &Html, content: &Html) -> Html {
     html! {
         (DOCTYPE)
         html lang="en" {
@@ -72,8 +91,8 @@ pub(crate) fn page_with_heading(
                 meta name="color-scheme" content="light dark";
                 title { (title) " · Pontoon" }
                 link rel="icon" type="image/svg+xml" href="/icon.svg";
-                link rel="stylesheet" href=(link("/style.css", &version));
-                script src=(link("/live.js", &version)) defer {}
+                link rel="stylesheet" href=(link("/style.css", &VERSION));
+                (head)
             }
             body {
                 header.top {
@@ -82,20 +101,9 @@ pub(crate) fn page_with_heading(
                         img src="/icon.svg" alt="" width="26" height="26";
                         "Pontoon"
                     }
-                    @if let Some(caller) = caller { (navigation(caller)) }
+                    (navigation)
                 }
-                main #content {
-                    p #offline .notice.warning role="alert" hidden {
-                        "This page has lost its connection to the console, so what it shows may "
-                        "be out of date. Services do not depend on the console. Reconnecting…"
-                    }
-                    (heading)
-                    @if let Some(message) = caller.and_then(|p| p.notice.as_deref()) {
-                        (success(message))
-                    }
-                    (body)
-                    p #announcement .hidden aria-live="polite" {}
-                }
+                main #content { (content) }
             }
         }
     }
@@ -272,13 +280,13 @@ pub(crate) fn stamp(ms: i64) -> String {
 }
 
 /// Renders unix milliseconds as a `time` element.
-pub(crate) fn time(ms: i64) -> Html {
+pub fn time(ms: i64) -> Html {
     let stamp = stamp(ms);
     html! { time datetime=(stamp) { (stamp.replace('Z', " UTC")) } }
 }
 
 /// Formats a size in the largest binary unit that fits, with at most one decimal.
-pub(crate) fn bytes(count: u64) -> String {
+pub fn bytes(count: u64) -> String {
     let mut value = count as f64;
     let mut unit = "B";
     for larger in ["KiB", "MiB", "GiB", "TiB"] {
@@ -300,13 +308,13 @@ pub(crate) fn count(number: u64) -> String {
 }
 
 /// Formats a number with its noun, in the plural unless the number is 1.
-pub(crate) fn plural(number: u64, noun: &str) -> String {
+pub fn plural(number: u64, noun: &str) -> String {
     let ending = if number == 1 { "" } else { "s" };
     format!("{} {noun}{ending}", count(number))
 }
 
 /// Returns the text with its first letter in upper case.
-pub(crate) fn capitalized(text: &str) -> String {
+pub fn capitalized(text: &str) -> String {
     let mut letters = text.chars();
     let first = letters.next().into_iter().flat_map(char::to_uppercase);
     first.chain(letters).collect()

@@ -11,7 +11,7 @@ use axum::routing::{get, post};
 
 use pontoon_console_controller::Console;
 
-use super::layout::file;
+use super::layout::{ICON, STYLE, file};
 use super::{
     acl_users, alerts, backups, browser, create, deleted, events, imports, live, members,
     metrics_tab, notice, service, service_list, settings, sign_in, sso, standby,
@@ -30,9 +30,9 @@ pub(crate) fn router() -> Router<Arc<Console>> {
         .route("/members", get(members::show).post(members::act))
         .route("/organization", post(members::switch_organization))
         .merge(alerts::routes())
-        .route("/style.css", file("text/css", include_str!("style.css")))
+        .route("/style.css", file("text/css", STYLE))
         .route("/live.js", file("text/javascript", include_str!("live.js")))
-        .route("/icon.svg", file("image/svg+xml", include_str!("icon.svg")))
+        .route("/icon.svg", file("image/svg+xml", ICON))
         .merge(live::routes())
         .merge(service::routes())
         .route(

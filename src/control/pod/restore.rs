@@ -281,6 +281,7 @@ async fn stage(
         keeps_earlier_rules: false,
         capacity: Some(capacity),
         pair,
+        reader: None,
     };
 
     let request = Request {

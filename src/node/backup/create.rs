@@ -95,7 +95,7 @@ pub async fn base(repository: &Repository, mut client: Client) -> Result<Manifes
         return Err(invalid_checkpoint("the header is missing"));
     };
     let header = BaseHeader::decode(header).map_err(|e| invalid_checkpoint(&e.to_string()))?;
-    if header.cluster_id != repository.service() {
+    if header.cluster_id != repository.cluster_id {
         return Err(invalid_checkpoint("it belongs to another service"));
     }
 

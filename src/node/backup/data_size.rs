@@ -10,6 +10,7 @@ use tonic::metadata::MetadataMap;
 
 use pontoon_common::transfer::{DATA_BYTES_HEADER, DATA_LIMIT_HEADER};
 
+use crate::chain::Chain;
 use crate::inventory::Inventory;
 use crate::target::Target;
 use crate::{Error, Repository, chain};
@@ -56,6 +57,21 @@ pub async fn check(current: &Repository, source: &Repository, target: Target) ->
             limit >> 20
         ))),
     }
+}
+
+/// Estimates the most memory that the data takes while `chain` is restored, from its full backup
+/// and its last two log files. Sizes that cannot be read count as 0.
+pub async fn peak_bytes(repository: &Repository, chain: &Chain) -> u64 {
+    let mut peak = 0;
+    for file in chain.logs.iter().rev().take(2).chain([&chain.base]) {
+        let size = repository
+            .notes_of(file)
+            .await
+            .ok()
+            .and_then(|notes| notes.data);
+        peak = peak.max(size.map_or(0, |size| size.bytes));
+    }
+    peak
 }
 
 /// Returns the size of the data at `target` and the current limit, if the one exceeds the other.

@@ -73,6 +73,19 @@ pub enum Error {
 }
 
 impl Error {
+    /// Whether another writer has just added the same object, so that a retry may succeed.
+    pub fn is_conflict(&self) -> bool {
+        matches!(
+            self,
+            Error::Store(object_store::Error::AlreadyExists { .. })
+        )
+    }
+
+    /// Whether an object was never stored.
+    pub fn is_not_found(&self) -> bool {
+        matches!(self, Error::Store(object_store::Error::NotFound { .. }))
+    }
+
     /// Returns the error message with the object store's response reduced to its HTTP status and
     /// error code. The response body is unsafe to show: a store may quote credentials in it, and a
     /// wrong endpoint may return anything.

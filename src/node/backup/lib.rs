@@ -70,6 +70,7 @@ use pontoon_keyspace::mutation;
 use pontoon_wal as wal;
 pub use repository::{ManifestCache, Repository, meter, repair};
 pub use source::Client;
+pub use stores::parse_store;
 
 /// The name of the archive for the console's own database. No cluster has this ID.
 pub const CONSOLE: &str = "console";

@@ -82,6 +82,8 @@ pub struct Repository {
     dir: Option<PathBuf>,
     root: Path,
     service: String,
+    /// The cluster ID of the nodes whose backups the archive holds.
+    pub(crate) cluster_id: String,
     pub key: DataKey,
     last_key: Option<LastKey>,
     /// The objects of which one copy was found damaged. A reader may be unable to store that.
@@ -173,6 +175,7 @@ impl Repository {
             dir: local_dir(url).map(PathBuf::from),
             root,
             service: service.to_string(),
+            cluster_id: service.to_string(),
             key,
             last_key,
             degraded: degraded.into(),
@@ -186,6 +189,13 @@ impl Repository {
     #[must_use]
     pub fn knowing(self, cache: Arc<ManifestCache>) -> Repository {
         Repository { cache, ..self }
+    }
+
+    /// Accepts the backups of nodes whose cluster ID is not the archive's name.
+    #[must_use]
+    pub fn of_cluster(self, cluster_id: &str) -> Repository {
+        let cluster_id = cluster_id.into();
+        Repository { cluster_id, ..self }
     }
 
     /// Adds the run ID `run` to the names of new backup files, so that a later run can delete

@@ -9,6 +9,8 @@ use std::sync::Arc;
 use object_store::path::Path;
 use object_store::{ObjectStore, ObjectStoreScheme};
 
+use pontoon_common::input;
+
 use super::credentials::GOOGLE_KEY;
 use super::{Error, StoreCredentials};
 
@@ -19,6 +21,27 @@ const AZURE_IDENTITY_ENDPOINT: &str = "IDENTITY_ENDPOINT";
 /// The directory that `url` names, if it is a plain path.
 pub(super) fn local_dir(url: &str) -> Option<&std::path::Path> {
     (!url.contains("://")).then(|| std::path::Path::new(url))
+}
+
+/// Validates a backup store: a directory or an object store's URL. A mistyped URL is rejected
+/// rather than treated as a directory.
+pub fn parse_store(text: &str) -> Result<String, String> {
+    let text = input::trim_path(text);
+    let is_store = match text.split_once(':') {
+        Some((_, rest)) if rest.starts_with("//") => {
+            url::Url::parse(text).is_ok_and(|url| ObjectStoreScheme::parse(&url).is_ok())
+        }
+        Some((scheme, _)) => input::find(scheme, ["s3", "az", "gs"]).is_none(),
+        None => !text.is_empty(),
+    };
+    if is_store {
+        Ok(text.to_string())
+    } else {
+        Err(
+            "expected a directory, s3://bucket/path, az://container/path or gs://bucket/path"
+                .into(),
+        )
+    }
 }
 
 /// A store, and the path within it.

@@ -52,7 +52,11 @@ pub struct NewNode {
     pub capacity: Option<Capacity>,
     /// Set if the node replaces those of a service that is paired with another region.
     pub pair: Option<Rejoin>,
+    pub reader: Option<DataReader>,
 }
+
+/// Reads the restored data while it is in memory. An error fails the restore.
+pub type DataReader = Arc<dyn Fn(&EngineState) -> anyhow::Result<()> + Send + Sync>;
 
 /// What to restore.
 #[derive(Debug, Clone, Copy)]
@@ -224,6 +228,7 @@ async fn try_restore(
                 dependencies: dependencies(&data.ks.system).collect(),
                 end_in_source: consumer.borrow().end_in_source(),
             });
+            node.reader.as_ref().map_or(Ok(()), |read| read(data))?;
             node.capacity
                 .map_or(Ok(()), |capacity| capacity.check(data, installed))
         };

@@ -50,6 +50,8 @@ pub(crate) struct Client {
     pub(crate) footprint: Footprint,
     /// The capabilities that the client announced with REPLCONF.
     pub(crate) announced: Mutex<ReplicaCapabilities>,
+    /// The host from REPLCONF ip-address.
+    pub(crate) announced_host: Mutex<Option<Box<str>>>,
     /// The client has sent CLIENT CAPA REDIRECT. Not even RESET clears this.
     pub(crate) capa_redirect: AtomicBool,
     /// The client has sent CLIENT CAPA SHARDS, and so sees each shard by itself.

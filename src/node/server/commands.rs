@@ -18,7 +18,7 @@ mod latency;
 pub(crate) mod memory;
 mod migrate;
 pub(crate) mod pubsub;
-mod sentinel;
+pub mod sentinel;
 pub(crate) mod server;
 pub(crate) mod slowlog;
 pub(crate) mod tracking;

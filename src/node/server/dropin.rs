@@ -10,8 +10,10 @@ mod commands;
 mod hooks;
 pub(crate) mod local;
 pub(crate) mod messages;
+mod operations;
 mod routing;
 mod saves;
+mod status;
 pub(crate) mod waiting;
 
 use std::collections::BTreeMap;
@@ -29,8 +31,12 @@ pub(crate) use self::commands::{
 };
 pub use self::local::{Local, Running, TlsFiles, local_of};
 pub use self::messages::{Question, ask_member};
+pub(crate) use self::operations::request_operation;
+pub use self::operations::{Failover, Operation};
 pub use self::saves::{Job, Saves, disconnect_clients};
 pub(crate) use self::saves::{apply_settings, check_appendonly, check_files, save_full_sync};
+pub(crate) use self::status::info_fields;
+pub use self::status::{BackupStatus, Event, Events, shortened};
 pub use self::waiting::{start_waiting, stop_waiting};
 use crate::Server;
 pub(crate) use crate::commands::config::dropin::stored_settings;
@@ -67,6 +73,8 @@ pub struct Process {
     pub is_protected: AtomicBool,
     /// The server has no group, and therefore no log and no store.
     pub is_alone: bool,
+    /// The member keeps only the log, and has no clients.
+    pub is_witness: bool,
     /// The member has found no majority since its start, and serves only its operator.
     pub is_waiting: AtomicBool,
     /// Whether DEBUG is allowed to local clients, although it is restricted.
@@ -80,6 +88,11 @@ pub struct Process {
     /// Tells the process that a save or a rewrite may have become due.
     pub needs_review: Notify,
     pub requests: mpsc::Sender<Request>,
+    /// `None` without `pontoon-backup`.
+    pub backups: Mutex<Option<BackupStatus>>,
+    /// Whether the settings have an order to restore.
+    pub is_restoring: AtomicBool,
+    pub events: Events,
 }
 
 /// Makes `server` a drop-in server. Call it before a client connects.

@@ -89,7 +89,7 @@ pub(crate) fn primary_of_replica_client<'a>(exec: &Exec<'a>) -> Option<&'a str> 
 
 /// Splits an announced address into host and port. An IPv6 host is returned without brackets, as
 /// Redis writes it.
-pub(crate) fn split(announced: &str) -> (&str, i64) {
+pub fn split(announced: &str) -> (&str, i64) {
     match announced.rsplit_once(':') {
         Some((host, port)) => (
             host.trim_start_matches('[').trim_end_matches(']'),

@@ -26,7 +26,7 @@ pub(crate) const HANDSHAKES_MAX: usize = 1024;
 pub(crate) const LOGIN_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(60);
 /// Maximum number of connections to a node's metrics endpoint. Further connections wait in the
 /// listen backlog.
-pub(crate) const METRICS_CONNECTIONS_MAX: usize = 32;
+pub const METRICS_CONNECTIONS_MAX: usize = 32;
 /// Maximum seconds that a standby waits to find a primary to which it can forward a command. The
 /// command then fails with CLUSTERDOWN or, if the session has lost an earlier primary, the
 /// connection is closed.

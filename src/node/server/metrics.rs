@@ -35,6 +35,7 @@ use pontoon_keyspace::shard::visible_keys;
 use pontoon_net::{http, tls};
 
 use super::{RaftStats, Server, stats};
+use crate::dropin::{BackupStatus, process_of};
 use crate::limits::METRICS_CONNECTIONS_MAX;
 
 /// The upper bounds of the histogram buckets in microseconds, from 50 µs to 5 s.
@@ -49,23 +50,24 @@ const BOUNDS_US: [u64; 15] = [
 /// Fails if `addr` cannot be bound.
 pub async fn listen(addr: SocketAddr, server: Arc<Server>) -> std::io::Result<()> {
     let listener = TcpListener::bind(addr).await?;
-    let previous = Arc::new(Mutex::default());
-    let app = Router::new().route(
-        "/metrics",
-        get(move || scrape(server.clone(), previous.clone())),
-    );
+    let scraper = Arc::new(Scraper::default());
+    let scrape = move || async move { scraper.scrape(&server).await };
+    let app = Router::new().route("/metrics", get(scrape));
     tokio::spawn(http::serve(listener, app, METRICS_CONNECTIONS_MAX));
     Ok(())
 }
 
-async fn scrape(server: Arc<Server>, previous: Arc<Mutex<Option<DataSet>>>) -> Response {
-    let core = server.engine.lock_with_timeout().await;
-    let text = text(&server, core, &previous);
-    (
-        [(header::CONTENT_TYPE, prometheus_text::CONTENT_TYPE)],
-        text,
-    )
-        .into_response()
+/// Answers scrapes, and remembers the last metrics of the data set.
+#[derive(Default)]
+pub struct Scraper(Mutex<Option<DataSet>>);
+
+impl Scraper {
+    pub async fn scrape(&self, server: &Arc<Server>) -> Response {
+        let core = server.engine.lock_with_timeout().await;
+        let text = text(server, core, &self.0);
+        let headers = [(header::CONTENT_TYPE, prometheus_text::CONTENT_TYPE)];
+        (headers, text).into_response()
+    }
 }
 
 /// Encodes all metrics. `core` is `None` if the engine lock was unavailable; the data set's metrics
@@ -77,6 +79,7 @@ fn text(
 ) -> String {
     let busy = core.is_none();
     let role = match core.as_ref().map(|core| &core.role) {
+        _ if process_of(server).is_some_and(|process| process.is_witness) => "witness",
         Some(Role::Loading) => "loading",
         Some(Role::Standby) => "standby",
         Some(Role::Opening { .. } | Role::Leading { .. }) => "primary",
@@ -86,7 +89,7 @@ fn text(
     };
 
     // The lock is released here, before the certificate files are read: their disk may be slow.
-    if let Some(core) = core {
+    if let Some(core) = core.filter(|_| role != "witness") {
         *previous.lock() = Some(DataSet::of(&core));
     }
 
@@ -566,8 +569,9 @@ impl fmt::Debug for Node {
 impl Collector for Node {
     fn encode(&self, encoder: DescriptorEncoder<'_>) -> fmt::Result {
         let mut out = Families(encoder);
-        let roles =
-            ["loading", "standby", "primary"].map(|role| (role, u64::from(role == self.role)));
+        let witness = Some(self.role).filter(|role| *role == "witness");
+        let roles = ["loading", "standby", "primary"].into_iter().chain(witness);
+        let roles = roles.map(|role| (role, u64::from(role == self.role)));
         out.gauges(
             "pontoon_role",
             "1 for the node's current role.",
@@ -589,7 +593,23 @@ impl Collector for Node {
         certificates(&mut out, &self.server)?;
         clocks(&mut out, &self.server)?;
         clients(&mut out, &self.server)?;
-        raft(&mut out, &(self.server.facts)())?;
+        let process = process_of(&self.server);
+        let disk_free = if process.is_some_and(|process| process.is_alone) {
+            // Like Redis, a single server works in its `dir`.
+            rustix::fs::statvfs(".").map_or(0, |disk| disk.f_bavail.saturating_mul(disk.f_frsize))
+        } else {
+            let stats = (self.server.facts)();
+            raft(&mut out, &stats)?;
+            stats.disk_free
+        };
+        out.gauge(
+            "pontoon_disk_free_bytes",
+            "Free disk space for the data directory.",
+            disk_free,
+        )?;
+        if let Some(status) = process.and_then(|process| process.backups.lock().clone()) {
+            backups(&mut out, &status)?;
+        }
         command_latencies(&mut out, &self.server)?;
         out.gauges(
             "pontoon_build_info",
@@ -598,6 +618,37 @@ impl Collector for Node {
             [(env!("CARGO_PKG_VERSION"), 1u64)],
         )
     }
+}
+
+fn backups(out: &mut Families<'_>, status: &BackupStatus) -> fmt::Result {
+    out.gauge(
+        "pontoon_backup_failing",
+        "1 if the backups of a group, or their verification, are failing.",
+        u64::from(status.error.is_some()),
+    )?;
+
+    for (name, help, ms) in [
+        (
+            "pontoon_backup_archived_timestamp_seconds",
+            "Unix time up to which the log of a group is archived.",
+            status.archived_ms,
+        ),
+        (
+            "pontoon_backup_full_timestamp_seconds",
+            "Unix time at which the last full backup of a group started.",
+            status.full_ms,
+        ),
+        (
+            "pontoon_backup_verified_timestamp_seconds",
+            "Unix time at which a full backup of a group was last verified.",
+            status.verified_ms,
+        ),
+    ] {
+        if ms > 0 {
+            out.gauge(name, help, ms / 1000)?;
+        }
+    }
+    Ok(())
 }
 
 fn key_locks(out: &mut Families<'_>, statistics: &transactions::Statistics) -> fmt::Result {
@@ -778,11 +829,6 @@ fn raft(out: &mut Families<'_>, stats: &RaftStats) -> fmt::Result {
             "pontoon_store_bytes",
             "Size of the store on disk.",
             stats.store_disk_bytes,
-        ),
-        (
-            "pontoon_disk_free_bytes",
-            "Free disk space for the data directory.",
-            stats.disk_free,
         ),
     ] {
         out.gauge(name, help, value)?;

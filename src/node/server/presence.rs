@@ -66,7 +66,7 @@ impl Presence {
     }
 
     #[inline]
-    pub(crate) fn is_stopping(&self) -> bool {
+    pub fn is_stopping(&self) -> bool {
         self.is_stopping.load(Relaxed)
     }
 

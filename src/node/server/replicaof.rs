@@ -11,12 +11,14 @@
 //! locally. Clients never see the data of an unfinished full sync.
 
 pub(crate) mod commands;
+pub mod failover;
 pub(crate) mod file_load;
 mod follower;
 mod full_sync;
 mod guard;
 pub(crate) mod lease;
 pub(crate) mod own_group;
+pub mod restore;
 #[cfg(test)]
 mod tests;
 
@@ -295,6 +297,28 @@ pub(crate) fn end(core: &mut EngineState) -> Result<(), CommandError> {
     } else {
         clear_sync_state(&mut ctx)
     }
+}
+
+/// The change of the settings that names `source`, a host and a port with a space between them.
+fn source_setting(source: &str) -> Mutation<'_> {
+    Mutation::SystemPut {
+        table: Table::Settings as u8,
+        name: SETTING.as_bytes(),
+        value: source.as_bytes(),
+    }
+}
+
+/// Starts to replicate the `source` that the settings now name.
+fn start_following(core: &mut EngineState, source: &str) {
+    core.refresh_settings();
+    // Blocked commands would modify data that only the source may change from now on.
+    core.unblock_all();
+    tracing::info!(source, "replication from a source turned on");
+}
+
+/// The host and the port of the Redis server that this one replicates, if any.
+pub fn source(server: &Server) -> Option<(String, u16)> {
+    server.follow.source()
 }
 
 /// Turns replication off, although no client has asked for that.

@@ -73,7 +73,7 @@ const PING: &[u8] = b"*1\r\n$4\r\nPING\r\n";
 pub(crate) const TOO_MANY: CommandError =
     CommandError::new("ERR too many clients are reading the replication stream");
 
-/// A replica as ROLE reports it: its address, listening port and acknowledged offset.
+/// A replica as ROLE reports it: its host, listening port and acknowledged offset.
 pub(crate) type ReplicaSummary = (String, u16, u64);
 
 /// The Redis replicas that are connected to this node.
@@ -351,7 +351,7 @@ impl Replicas {
     /// Returns all replicas, for ROLE.
     pub(crate) fn list(&self) -> Vec<ReplicaSummary> {
         let all = self.statuses().into_iter();
-        all.map(|r| (r.addr, r.port, r.offset)).collect()
+        all.map(|r| (r.host, r.port, r.offset)).collect()
     }
 
     /// Returns all replicas, for INFO.

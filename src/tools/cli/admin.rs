@@ -6,17 +6,19 @@
 //!   lists what each node reported.
 //!
 //! `target` finds the nodes, `inspect` reports their state, `membership` changes members and the
-//! primary, `clock` corrects cluster time, `exec` runs Redis commands, and `recover` works on a
-//! stopped node's disk.
+//! primary, `clock` corrects cluster time, `exec` runs Redis commands, `group` backs up and
+//! restores a group of `pontoon server`, and `recover` works on a stopped node's disk.
 
 mod clock;
 mod exec;
+mod group;
 mod inspect;
 mod membership;
 mod modes;
 mod recover;
 mod target;
 
+use anyhow::bail;
 use clap::Subcommand;
 
 use pontoon_term::progress::waited;
@@ -26,11 +28,14 @@ pub(super) use target::TargetArgs;
 /// Inspect and manage a cluster
 ///
 /// Connects to the nodes over mutual TLS with the admin certificate. For a cluster directory on
-/// this machine, --dir is enough. Otherwise pass --addr, --cluster-id, --ca, --cert and --key.
+/// this machine, --dir is enough. For a group of `pontoon server`, pass a member's --dir or
+/// --config, or nothing inside its container. Otherwise pass --addr, --cluster-id, --ca, --cert and
+/// --key.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
   pontoon admin status --dir ./cluster
+  pontoon admin status --config /etc/redis/redis.conf
   pontoon admin switchover --dir ./cluster --to 2
   pontoon admin members --addr db1:7379 --cluster-id c-1 --ca ca.pem \\
       --cert admin.pem --key admin.key --output json")]
@@ -39,6 +44,9 @@ pub(super) struct Args {
     action: Action,
     #[command(flatten)]
     place: TargetArgs,
+    /// Configuration file of a member of a group
+    #[arg(long, value_name = "FILE", global = true, conflicts_with_all = ["dir", "addr"])]
+    config: Option<std::path::PathBuf>,
     /// Output format
     #[arg(long, value_enum, default_value_t, global = true)]
     output: Output,
@@ -92,6 +100,17 @@ enum Action {
         after_help = "Examples:\n  pontoon admin command --dir ./cluster \\\n      CONFIG SET allow-list '10.0.0.0/8 192.168.1.7'\n  pontoon admin command --dir ./cluster CLIENT LIST\n  pontoon admin command --dir ./cluster --last-from clients.crl \\\n      CONFIG SET tls-client-crl"
     )]
     Command(exec::Command),
+    /// Back up a group of `pontoon server` now
+    #[command(after_help = "Example:\n  pontoon admin backup --dir /var/lib/redis")]
+    Backup(group::Backup),
+    /// Restore a group of `pontoon server` to an earlier time
+    ///
+    /// The group keeps its addresses, users and settings. Clients get LOADING while the data is
+    /// replaced. The later writes stay in the backups, so another restore can bring them back.
+    #[command(
+        after_help = "Examples:\n  pontoon admin restore --dir /var/lib/redis --time '10m ago' --yes\n  pontoon admin restore --time 2026-11-25T14:03:07.249Z --yes"
+    )]
+    Restore(group::Restore),
     /// Form a new cluster from one stopped node after the permanent loss of a majority
     ///
     /// Without --confirm, this changes nothing and explains what would be lost.
@@ -117,15 +136,38 @@ fn note_other_shards(dir: &std::path::Path) {
     }
 }
 
+/// Refuses what a group would undo, because it keeps its members equal to its list of hosts.
+fn check_allowed_in_group(action: &Action) -> anyhow::Result<()> {
+    match action {
+        Action::Add(_) | Action::Promote(_) | Action::Remove(_) | Action::Replace(_) => bail!(
+            "a group adds, removes and replaces its members by itself; change the list in \
+             pontoon-members-file on each host"
+        ),
+        Action::Recover(recover) if recover.config.is_none() => bail!(
+            "to recover a group, restart its last member with the directive pontoon-recover that \
+             its log shows"
+        ),
+        _ => Ok(()),
+    }
+}
+
 pub(super) fn run(args: Args) -> anyhow::Result<ExitStatus> {
+    let shows_progress = matches!(args.action, Action::Backup(_) | Action::Restore(_));
     let work = async {
         let output = args.output;
         args.place.dir().into_iter().for_each(note_other_shards);
+        let place = match (&args.config, &args.action) {
+            (_, Action::Recover(_)) | (None, _) => args.place,
+            (Some(file), _) => args.place.with_dir(&pontoon_dropin::admin::dir_in(file)?),
+        };
+        if place.server_dir().is_some() {
+            check_allowed_in_group(&args.action)?;
+        }
         if let Action::Recover(recover) = &args.action {
-            return recover::run(recover, args.place.dir(), output).await;
+            return recover::run(recover, place.dir(), output).await;
         }
 
-        let cluster = args.place.open()?;
+        let cluster = place.open()?;
         match args.action {
             Action::Status => inspect::status(&cluster, output).await,
             Action::Members => inspect::members(&cluster, output).await,
@@ -141,9 +183,16 @@ pub(super) fn run(args: Args) -> anyhow::Result<ExitStatus> {
             Action::Replace(replace) => membership::replace(&cluster, replace, output).await,
             Action::CorrectClock => clock::correct(&cluster, output).await,
             Action::Command(command) => exec::command(&cluster, &command, output).await,
+            Action::Backup(backup) => group::back_up(&cluster, &backup, output).await,
+            Action::Restore(restore) => group::restore(&cluster, &restore, output).await,
             Action::Recover(_) => Ok(ExitStatus::No),
         }
     };
 
-    pontoon_term::runtime(1)?.block_on(waited("waiting for the cluster...", work))
+    let runtime = pontoon_term::runtime(1)?;
+    if shows_progress {
+        runtime.block_on(work)
+    } else {
+        runtime.block_on(waited("waiting for the cluster...", work))
+    }
 }

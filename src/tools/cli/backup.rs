@@ -17,14 +17,13 @@ use std::time::Duration;
 
 use anyhow::{Context, anyhow, bail, ensure};
 use clap::Subcommand;
-use object_store::ObjectStoreScheme;
 use serde_json::json;
 
 use pontoon_admin_client::grpc::Client;
 use pontoon_backup::inventory::Inventory;
 use pontoon_backup::key::MasterKey;
 use pontoon_backup::manifest::{Kind, Manifest};
-use pontoon_backup::{self as backup, Repository, events, writer};
+use pontoon_backup::{self as backup, Repository, events, parse_store, writer};
 use pontoon_common::clock::Clock;
 use pontoon_common::input::{self, Moment, Zone};
 use pontoon_common::secret;
@@ -257,29 +256,8 @@ struct SourceArgs {
     take_over: bool,
 }
 
-/// Validates a backup store: a directory or an object store's URL. A mistyped URL is rejected
-/// rather than treated as a directory.
-pub(super) fn parse_store(text: &str) -> Result<String, String> {
-    let text = input::trim_path(text);
-    let is_store = match text.split_once(':') {
-        Some((_, rest)) if rest.starts_with("//") => {
-            url::Url::parse(text).is_ok_and(|url| ObjectStoreScheme::parse(&url).is_ok())
-        }
-        Some((scheme, _)) => input::find(scheme, ["s3", "az", "gs"]).is_none(),
-        None => !text.is_empty(),
-    };
-    if is_store {
-        Ok(text.to_string())
-    } else {
-        Err(
-            "expected a directory, s3://bucket/path, az://container/path or gs://bucket/path"
-                .into(),
-        )
-    }
-}
-
 /// Parses a point in time, and tells the user which time zone was assumed.
-fn parse_time(text: &str) -> anyhow::Result<Moment> {
+pub(crate) fn parse_time(text: &str) -> anyhow::Result<Moment> {
     let moment = input::time(text, Clock::system().wall_ms(), &Zone::utc());
     let moment = moment.map_err(|e| anyhow!(e))?;
     if let Some(note) = moment.note() {

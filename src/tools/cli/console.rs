@@ -32,7 +32,7 @@ use pontoon_net::tls::files::{self, Pair};
 use pontoon_supervisor::{DiskKey, Endpoint, certs};
 use pontoon_term::{ExitStatus, LogFormat, shutdown_signal};
 
-use super::backup::{create_master_key, parse_store};
+use super::backup::create_master_key;
 use super::certs::parse_name;
 use super::cluster::EndpointArgs;
 use super::disk_key::DiskKeyArgs;
@@ -102,7 +102,7 @@ pub(super) struct Args {
     catalog: Option<PathBuf>,
     /// Backup store: a directory, s3://bucket/path, az://container/path or gs://bucket/path
     /// [default: DIR/archive]
-    #[arg(long, value_name = "URL", env = "PONTOON_BACKUP_STORE", value_parser = parse_store)]
+    #[arg(long, value_name = "URL", env = "PONTOON_BACKUP_STORE", value_parser = pontoon_backup::parse_store)]
     backup_store: Option<String>,
     /// File with the master key that encrypts backups; with a disk key, it must be outside --dir
     /// [default: DIR/master.key, created at the first start]

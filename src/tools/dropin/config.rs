@@ -52,7 +52,7 @@ const LIST_VALUED: [&str; 9] = [
 /// Parts of the names of the parameters that describe one host, and that no group shares.
 const HOST_SPECIFIC: [&str; 3] = ["announce", "availability-zone", "cpulist"];
 
-const PROCESS_DEFAULTS: [(&str, &str); 11] = [
+const PROCESS_DEFAULTS: [(&str, &str); 12] = [
     ("appenddirname", "appendonlydir"),
     ("appendfilename", "appendonly.aof"),
     ("bind", "* -::*"),
@@ -60,6 +60,7 @@ const PROCESS_DEFAULTS: [(&str, &str); 11] = [
     ("dbfilename", "dump.rdb"),
     ("enable-debug-command", "no"),
     ("maxclients", "10000"),
+    ("pontoon-backup-days", "7"),
     ("port", "6379"),
     ("supervised", "no"),
     ("tls-port", "0"),
@@ -71,6 +72,8 @@ const PROCESS_DEFAULTS: [(&str, &str); 11] = [
 pub(crate) struct Config {
     /// The absolute path of the configuration file.
     pub file: Option<PathBuf>,
+    /// The directives from standard input, which cannot be read again.
+    pub input: String,
     /// The values of the directives that concern only this process.
     pub parameters: BTreeMap<&'static str, String>,
     pub password: Vec<u8>,
@@ -81,6 +84,11 @@ pub(crate) struct Config {
     pub tls_files: TlsFiles,
     /// The hosts of the group at startup. It is empty for a server without a group.
     pub members: Vec<Host>,
+    /// Whether the server is a group of one only because it has backups.
+    pub is_implicit_group: bool,
+    pub witness: Option<Host>,
+    /// The password of the Sentinel port, which is empty if it has none.
+    pub sentinel_password: Vec<u8>,
     pub without_effect: BTreeSet<String>,
     /// Whether the binary was called as `valkey-server`.
     pub is_valkey: bool,
@@ -114,6 +122,7 @@ impl Config {
         let source = Source::read(arguments)?;
         let mut config = Config {
             file: source.file,
+            input: source.input,
             parameters: PROCESS_DEFAULTS
                 .map(|(name, value)| (name, value.into()))
                 .into(),
@@ -200,7 +209,10 @@ impl Config {
     pub(crate) fn local(self: &Arc<Self>) -> Local {
         let config = self.clone();
         let rewritten = Mutex::new(BTreeSet::new());
+        let mut settings = self.settings.clone();
+        settings.retain(|name, _| describes_host(name));
         Local {
+            settings,
             renames: self.renames.clone(),
             tls_files: Mutex::new(self.tls_files.clone()),
             rewrite: Box::new(move |running| {
@@ -360,8 +372,23 @@ impl Config {
                 directive.text()?,
                 &self.settings,
             )?,
-            "pontoon-adopt-partially" => {
+            "pontoon-adopt-partially" | "pontoon-ephemeral" => {
                 normalize("appendonly", directive.text()?, &self.settings)?
+            }
+            "pontoon-sentinel-port" | "pontoon-status-port" => {
+                normalize("port", directive.text()?, &self.settings)?
+            }
+            "pontoon-sentinel-pass" => {
+                self.sentinel_password = directive.bytes()?.to_vec();
+                return Ok(());
+            }
+            "pontoon-backup" if !directive.text()?.is_empty() => {
+                pontoon_backup::parse_store(directive.text()?).map_err(anyhow::Error::msg)?
+            }
+            "pontoon-backup-days" => {
+                let days = input::days(directive.text()?).map_err(anyhow::Error::msg)?;
+                ensure!((1..=3650).contains(&days), "expected 1 to 3650 days");
+                days.to_string()
             }
             _ => match self.parse(directive)? {
                 Some((_, value)) => value,
@@ -440,28 +467,66 @@ impl Config {
 
     fn read_members(&mut self) -> anyhow::Result<()> {
         let port = self.main_port();
+        let has_backups = self.path("pontoon-backup").is_some();
+        let has_secret = self.path("pontoon-secret-file").is_some();
+        ensure!(
+            !has_backups || self.path("pontoon-backup-key-file").is_some(),
+            "backups need a key; create one with `openssl rand -hex 32 > FILE`, keep a copy \
+             elsewhere, and set pontoon-backup-key-file"
+        );
+
         self.members = match (
             self.parameters.get("pontoon-members"),
             self.path(hosts::FILE),
         ) {
-            (None, None) => return Ok(()),
+            (None, None) if !has_backups => Vec::new(),
+            // A member that has lost its list must not try to remove the others.
+            (None, None) if has_secret => bail!(
+                "pontoon-secret-file is set without pontoon-members; list the members, or remove \
+                 the secret to back up a single server"
+            ),
+            (None, None) => {
+                self.is_implicit_group = true;
+                hosts::parse("127.0.0.1", port).context("pontoon-backup")?
+            }
             (Some(list), None) => hosts::parse(list, port).context("pontoon-members")?,
             (None, Some(path)) => hosts::read(path, port).context(hosts::FILE)?,
             (Some(_), Some(_)) => bail!("use pontoon-members or {}, not both", hosts::FILE),
         };
 
+        self.read_witness().context("pontoon-witness")?;
+        if self.members.is_empty() {
+            return Ok(());
+        }
+
         ensure!(
-            self.path("pontoon-secret-file").is_some(),
+            has_secret || self.is_implicit_group,
             "the members need a shared secret; create one with `openssl rand -hex 32 > FILE`, and \
              set pontoon-secret-file"
         );
         ensure!(
             !self.settings.contains_key("replicaof"),
-            "replicaof cannot be combined with pontoon-members, because it would replace the data \
-             of the whole group; remove it. To copy a server into a group, send REPLICAOF"
+            "replicaof cannot be combined with pontoon-members or pontoon-backup, because it would \
+             replace the data of the whole group; remove it. To copy a server into a group, send \
+             REPLICAOF"
         );
         let durability = self.settings.entry("durability".into());
         durability.or_insert("sync".into());
+        Ok(())
+    }
+
+    fn read_witness(&mut self) -> anyhow::Result<()> {
+        let name = self.text("pontoon-witness");
+        if name.is_empty() {
+            return Ok(());
+        }
+
+        let mut named = hosts::parse(name, self.main_port())?;
+        ensure!(
+            matches!(&named[..], [host] if self.members.contains(host)) && self.members.len() == 3,
+            "expected one of three members, as pontoon-members lists it"
+        );
+        self.witness = named.pop();
         Ok(())
     }
 }

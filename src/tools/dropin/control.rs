@@ -15,7 +15,9 @@ use pontoon_server::commands::config::shown;
 use pontoon_server::dropin::{self, Action, Process, Request};
 use pontoon_server::{Server, presence};
 
+use crate::backups::Backups;
 use crate::config::{Config, rewrite};
+use crate::failover;
 use crate::jobs::{Attempt, Jobs, Writer};
 use crate::opening::{AclCommand, run_acl_command};
 use crate::ports::Ports;
@@ -59,6 +61,7 @@ pub(crate) struct Control {
     server: Arc<Server>,
     process: Arc<Process>,
     jobs: Jobs,
+    backups: Option<Arc<Backups>>,
 }
 
 impl Control {
@@ -67,12 +70,14 @@ impl Control {
         server: Arc<Server>,
         process: Arc<Process>,
         writer: Writer,
+        backups: Option<Arc<Backups>>,
     ) -> Control {
         Control {
             jobs: Jobs::new(server.clone(), process.clone(), writer),
             config,
             server,
             process,
+            backups,
         }
     }
 
@@ -99,7 +104,7 @@ impl Control {
                 _ = save_points.tick() => continue,
             };
 
-            match request.action {
+            match request.action.clone() {
                 Action::Write(job) => {
                     self.catch_up().await;
                     self.jobs.push(job, request);
@@ -107,6 +112,19 @@ impl Control {
                 Action::Reload => request.reply(self.reload().await),
                 Action::LoadUsers => request.reply(self.load_users().await),
                 Action::SaveUsers => request.reply(self.save_users().await),
+                Action::Failover(options) => {
+                    let group = match &self.jobs.writer {
+                        Writer::Member(_, group) => Some(group.clone()),
+                        Writer::Alone(_) => None,
+                    };
+                    failover::run(self.server.clone(), group, options, request).await;
+                }
+                Action::Operation(operation) => match &self.backups {
+                    Some(backups) => backups.request(operation, request),
+                    None => {
+                        request.reply(Err(anyhow!("the primary has no pontoon-backup directive")))
+                    }
+                },
                 Action::Shutdown { save, now, force } => {
                     let was_open = !self.process.is_alone && ports.close();
                     match self.shut_down(save, now, force).await {
@@ -186,6 +204,10 @@ impl Control {
         }
         if !now {
             dropin::wait_for_replicas_at_shutdown(&server).await;
+        }
+
+        if let Some(backups) = &self.backups {
+            backups.archive_before_exit().await;
         }
 
         self.jobs.tidy();

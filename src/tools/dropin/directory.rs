@@ -6,6 +6,7 @@
 //! adopting      exists while node/ is an incomplete copy of Redis's files
 //! adopted/      Redis's files as they were found
 //! replaced-N/   data that was set aside, and files that were replaced without having been loaded
+//! restores/     the temporary files of a restore
 //! tls/          a member's certificates
 //! ```
 //!
@@ -28,7 +29,7 @@ use crate::redis_files::{Identity, RedisFiles, Source};
 
 pub(crate) const ROOT: &str = "pontoon";
 pub(crate) const NODE: &str = "pontoon/node";
-const STATE: &str = "pontoon/state.json";
+pub(crate) const STATE: &str = "pontoon/state.json";
 const ADOPTING: &str = "pontoon/adopting";
 pub(crate) const ADOPTED: &str = "pontoon/adopted";
 /// The name of `node/` while it is being deleted.
@@ -62,6 +63,9 @@ pub(crate) struct State {
     /// Whether the next start must set the node aside, and join as a new one.
     #[serde(default)]
     pub is_retired: bool,
+    /// Whether the node keeps only the log.
+    #[serde(default)]
+    pub is_witness: bool,
     /// Unused, but release 0.6.0 cannot read a file without it, and an upgrade may be undone.
     #[serde(default)]
     node_inode: u64,
@@ -161,6 +165,7 @@ impl Directory {
             group_id: source.is_some().then(new_group_id),
             addresses: BTreeMap::new(),
             is_retired: false,
+            is_witness: false,
             node_inode: 0,
         };
         create_node(&state, source.is_some()).with_context(|| format!("cannot prepare {ROOT}/"))?;

@@ -5,11 +5,9 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock};
 
-use anyhow::Context;
 use futures_util::future::select_all;
 use parking_lot::Mutex;
-use tokio::net::TcpListener;
-use tokio::sync::{Notify, SetOnce, mpsc};
+use tokio::sync::{Notify, SetOnce, mpsc, watch};
 
 use pontoon_common::background::SimulatedLatency;
 use pontoon_common::clock::Clock;
@@ -20,13 +18,12 @@ use pontoon_net::transport::{BoxFuture, Dial, Handshake, Listen, Protocol, Strea
 use pontoon_node::env::{Env, SystemEnv, start_client_threads};
 use pontoon_raft::group::Group;
 use pontoon_server::Server;
-use pontoon_server::dropin::{self, Process, Request, Saves};
+use pontoon_server::dropin::{self, Events, Process, Request, Saves};
 use pontoon_server::listener::Pool;
 use pontoon_wal::disk::Disk;
 
 use crate::config::Config;
 use crate::directory::{self, Directory};
-use crate::members::hosts::peer_port;
 use crate::members::network::{CLUSTER_ID, Network};
 use crate::redis_files::Source;
 use crate::{jobs, ports, sizing};
@@ -39,6 +36,10 @@ pub(crate) struct ServerEnv {
     pub maxclients: usize,
     pub network: Option<Arc<Network>>,
     pub pool: OnceLock<Pool>,
+    /// Set before the node loads its data.
+    pub server: OnceLock<Arc<Server>>,
+    /// Set once the server is ready for clients or, if it is a witness, has started.
+    pub is_open: watch::Sender<bool>,
     /// Set once the node has loaded its data.
     pub node: SetOnce<(Arc<Group>, Arc<Server>)>,
 }
@@ -62,6 +63,7 @@ impl ServerEnv {
             password: Mutex::new(config.password.clone()),
             is_protected: AtomicBool::new(true),
             is_alone,
+            is_witness: network.as_ref().is_some_and(|network| network.is_witness),
             is_waiting: AtomicBool::new(false),
             allows_local_debug: config.text("enable-debug-command") == "local",
             explains_debug: !config.disabled.contains("debug"),
@@ -69,8 +71,12 @@ impl ServerEnv {
             has_failure: AtomicBool::new(false),
             needs_review: Notify::new(),
             requests: sender,
+            backups: Mutex::default(),
+            is_restoring: AtomicBool::new(false),
+            events: Events::default(),
         };
-        let maxclients = sizing::maxclients(config.text("maxclients").parse()?, !is_alone);
+        let ports = 1 + u64::from(config.port("pontoon-sentinel-port").is_some());
+        let maxclients = sizing::maxclients(config.text("maxclients").parse()?, ports, !is_alone);
         let env = ServerEnv {
             system: SystemEnv::default(),
             config: config.clone(),
@@ -78,9 +84,17 @@ impl ServerEnv {
             maxclients: maxclients as usize,
             network,
             pool: OnceLock::new(),
+            server: OnceLock::new(),
+            is_open: watch::Sender::new(false),
             node: SetOnce::new(),
         };
         Ok((env, requests))
+    }
+
+    fn install(&self, server: &Arc<Server>) {
+        if self.server.set(server.clone()).is_ok() {
+            dropin::install(server, self.process.clone(), self.maxclients);
+        }
     }
 }
 
@@ -113,6 +127,9 @@ pub(crate) fn node_config(config: &Config, directory: Option<&Directory>) -> nod
     let adopted_bytes = directory.to_adopt.as_ref().map_or(0, Source::bytes);
     node.node_id = state.node_id;
     node.data_dir = directory::NODE.into();
+    if state.is_witness {
+        node.role = node_config::Role::Witness;
+    }
     sizing::fit_to_disk(&mut node, directory::ROOT.as_ref(), adopted_bytes);
     if state.is_sole_member || config.members.is_empty() {
         // The primary of a group corrects these addresses once it knows its host.
@@ -166,18 +183,12 @@ impl Env for ServerEnv {
                 return Ok(Box::new(NoPeers) as Box<dyn Listen>);
             };
 
-            let port = peer_port(port)?;
-            let sockets = ports::bind_all(self.config.text("bind"), port)
-                .with_context(|| format!("cannot listen for the other members on port {port}"))?;
-            anyhow::ensure!(!sockets.is_empty(), "a member needs an address in `bind`");
-
-            let mut listeners = Vec::new();
-            for socket in sockets {
-                listeners.push(TlsListen {
-                    tcp: TcpListener::from_std(socket)?,
-                    credentials: network.credentials(),
-                });
-            }
+            let listen = |tcp| TlsListen {
+                tcp,
+                credentials: network.credentials(),
+            };
+            let listeners = ports::bind_for_members(&self.config, port)?;
+            let listeners = listeners.into_iter().map(listen).collect();
             Ok(Box::new(PeerListeners(listeners, network.clone())))
         })
     }
@@ -188,7 +199,7 @@ impl Env for ServerEnv {
         server: &'a Arc<Server>,
     ) -> BoxFuture<'a, anyhow::Result<Pool>> {
         Box::pin(async {
-            dropin::install(server, self.process.clone(), self.maxclients);
+            self.install(server);
             let pair = self.config.port("tls-port").map(|_| Pair {
                 cert: self.config.text("tls-cert-file").into(),
                 key: self.config.text("tls-key-file").into(),
@@ -200,8 +211,10 @@ impl Env for ServerEnv {
     }
 
     fn serving(&self, group: &Arc<Group>, server: &Arc<Server>) {
+        // A witness has no client threads, with which the others install the process.
+        self.install(server);
         if let Some(network) = &self.network {
-            network.annotate(group);
+            network.annotate(group, server, &self.process);
         }
         pontoon_store::headroom::limit_rate(&group.store);
         let _ = self.node.set((group.clone(), server.clone()));

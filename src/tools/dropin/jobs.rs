@@ -122,12 +122,14 @@ impl Jobs {
         self.waiting.push_back((job, request));
     }
 
-    /// Whether this is a member that has not received the group's data yet.
+    /// Whether this is a member that has not received or restored the group's data yet.
     pub(crate) fn is_empty_member(&self) -> bool {
         let Writer::Member(_, group) = &self.writer else {
             return false;
         };
-        group.engine.loading() || dropin::stored_stamp(&group.engine.lock()).is_none()
+        group.engine.loading()
+            || self.process.is_restoring.load(Relaxed)
+            || dropin::stored_stamp(&group.engine.lock()).is_none()
     }
 
     /// Queues the job that is due, if any.

@@ -4,7 +4,8 @@
 //! Start with `run`, which lists the steps of startup. `config` reads the configuration, `ports`
 //! accepts clients, and `load` reads Redis's files. `alone` keeps those files current for a single
 //! server. `members` forms a group, whose members have a `directory` and `save` from their store.
-//! `control` and `jobs` serve SAVE and SHUTDOWN.
+//! `control` and `jobs` serve SAVE and SHUTDOWN. `backups`, `status`, `sentinel`, `failover` and
+//! `admin` are for the operator of a group.
 //!
 //! Invariant: no client is served before the data is loaded and the configuration is in force.
 
@@ -12,11 +13,14 @@
 #[macro_use(eprintln)]
 extern crate pontoon_term;
 
+pub mod admin;
 mod alone;
+mod backups;
 mod config;
 mod control;
 mod directory;
 mod env;
+mod failover;
 mod fork;
 pub mod fuzz;
 mod isolation;
@@ -30,13 +34,17 @@ mod redis_files;
 mod replica_copies;
 mod run;
 mod save;
+mod sentinel;
 mod service_manager;
 mod sizing;
+mod status;
 
 use std::ffi::OsString;
 use std::io::Write as _;
 use std::path::Path;
 use std::process::ExitCode;
+
+use self::members::recovery::Restart;
 
 /// The version that `--version` and INFO report. Redis 8 includes modules that Pontoon lacks.
 const REDIS_VERSION: &str = "7.4.0";
@@ -52,6 +60,7 @@ Examples:
   pontoon server /etc/redis/redis.conf --port 7000
   pontoon server --save '' --maxmemory 256mb --maxmemory-policy allkeys-lru
   pontoon server --pontoon-members a b c --pontoon-secret-file secret     one of three members
+  pontoon server --pontoon-backup s3://bucket --pontoon-backup-key-file key
 
 Exit codes: 0 after SHUTDOWN, SIGTERM or SIGINT; 1 after an error.";
 
@@ -93,14 +102,19 @@ impl Invocation {
     }
 
     fn serve(self) -> ExitCode {
+        let first_dir = std::env::current_dir().unwrap_or_default();
         let config = config::Config::read(self.arguments, self.is_valkey);
-        match config.and_then(run::run) {
-            Ok(()) => ExitCode::SUCCESS,
-            Err(error) => {
-                eprintln!("error: {error:#}");
-                ExitCode::FAILURE
-            }
+        let input = config.as_ref().map_or(String::new(), |c| c.input.clone());
+        let Err(mut error) = config.and_then(run::run) else {
+            return ExitCode::SUCCESS;
+        };
+
+        if let Some(restart) = error.downcast_ref::<Restart>() {
+            let Err(failure) = restart.execute(&first_dir, &input);
+            error = error.context(format!("cannot restart: {failure}"));
         }
+        eprintln!("error: {error:#}");
+        ExitCode::FAILURE
     }
 }
 

@@ -1,7 +1,7 @@
 //! Makes the servers on a list of hosts one Raft group.
 //!
 //! Each server polls all hosts (`prober`). A group starts as one node, which is the one that has
-//! data or, if all are empty, the first on the list. Its primary adds the empty nodes (`plan`).
+//! data or, if all are empty, the first on the list that is no `witness`. Its primary adds the empty nodes (`plan`).
 //! `arrival` decides what becomes of a starting member's data, `copies` restrains a restored
 //! member, and `checks` finds an operator's mistakes.
 //!
@@ -10,19 +10,22 @@
 
 pub(crate) mod arrival;
 pub(crate) mod ballast;
-mod checks;
+pub(crate) mod checks;
 mod copies;
 mod history;
 pub(crate) mod hosts;
 pub(crate) mod network;
+mod news;
 mod note;
 mod plan;
-mod prober;
+pub(crate) mod prober;
 mod record;
-mod recovery;
+pub(crate) mod recovery;
+mod witness;
 
 use std::convert::Infallible;
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail};
@@ -34,13 +37,16 @@ use pontoon_proto::{Empty, NodeRequest, StatusReply};
 use pontoon_raft::admin::Service;
 use pontoon_raft::group::Group;
 use pontoon_raft::types::Member;
+use pontoon_server::dropin::Process;
 
 use self::checks::Problems;
 use self::history::{History, Stranger, Verdict};
 use self::hosts::Host;
 use self::network::Network;
+use self::news::News;
 use self::note::Position;
 use self::prober::Answer;
+use self::recovery::Restart;
 use crate::config::Config;
 use crate::directory::{self, Directory};
 
@@ -54,12 +60,27 @@ const READ_INDEX_TIMEOUT: Duration = Duration::from_millis(100);
 /// How long one poll waits for a copy to catch up.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(1);
 
+/// The role of a witness in a node's status.
+const WITNESS: &str = "witness";
+
+pub(crate) fn is_witness(status: &StatusReply) -> bool {
+    status.role == WITNESS
+}
+
+/// The number of hosts that should hold data. One that does not answer may be the witness.
+fn data_hosts(own: &StatusReply, answers: &[Answer]) -> usize {
+    let had_witness = own.members.iter().any(|member| member.role == WITNESS);
+    let may_be_witness = |a: &Answer| a.is_witness() || a.status.is_err() && had_witness;
+    let has_witness = answers.len() > 1 && answers.iter().any(may_be_witness);
+    answers.len() - usize::from(has_witness)
+}
+
 /// Whether a node has no log entries.
 fn is_empty(status: &StatusReply) -> bool {
     status.members.is_empty()
 }
 
-fn voters(status: &StatusReply) -> impl Iterator<Item = u64> {
+pub(crate) fn voters(status: &StatusReply) -> impl Iterator<Item = u64> {
     let members = status.members.iter();
     members
         .filter(|member| member.voter)
@@ -71,15 +92,22 @@ fn lists(status: &StatusReply, id: u64) -> bool {
 }
 
 /// Whether a node is the primary, and has heard from a majority within the last seconds.
-fn is_primary(status: &StatusReply) -> bool {
+pub(crate) fn is_primary(status: &StatusReply) -> bool {
     let present = status.members.iter().filter(|m| m.voter && m.reachable);
     status.serving && present.count() > voters(status).count() / 2
 }
 
 /// Whether a host answers as the primary. A node's own status still names a primary that is gone.
 fn has_primary(answers: &[Answer]) -> bool {
-    let mut statuses = answers.iter().flat_map(|answer| &answer.status);
-    statuses.any(is_primary)
+    primary_of(answers).is_some()
+}
+
+pub(crate) fn primary_of(answers: &[Answer]) -> Option<&Answer> {
+    let term = |answer: &&Answer| answer.status.as_ref().map_or(0, |status| status.term);
+    let primaries = answers
+        .iter()
+        .filter(|a| a.status.as_ref().is_ok_and(is_primary));
+    primaries.max_by_key(term)
 }
 
 /// Whether another node has the id of this empty one, or a former member had it.
@@ -137,6 +165,7 @@ pub(crate) async fn require_no_group(
 /// One server's part in its group.
 pub(crate) struct Membership {
     config: Arc<Config>,
+    process: Arc<Process>,
     group: Arc<Group>,
     network: Arc<Network>,
     directory: Arc<Directory>,
@@ -148,11 +177,13 @@ pub(crate) struct Membership {
     committed: Option<Position>,
     sealed_at: Instant,
     problems: Problems,
+    news: News,
 }
 
 impl Membership {
     pub(crate) fn new(
         config: Arc<Config>,
+        process: Arc<Process>,
         group: Arc<Group>,
         network: Arc<Network>,
         directory: Arc<Directory>,
@@ -160,6 +191,7 @@ impl Membership {
         Membership {
             hosts: config.members.clone(),
             config,
+            process,
             group,
             network,
             directory,
@@ -168,26 +200,30 @@ impl Membership {
             committed: None,
             sealed_at: Instant::now(),
             problems: Problems::default(),
+            news: News::default(),
         }
     }
 
-    /// Maintains the group, and publishes the number of its hosts.
+    /// Maintains the group, and publishes the number of its hosts that hold data.
     ///
     /// # Errors
     /// Fails if this server cannot be a member.
     pub(crate) async fn run(mut self, size: &watch::Sender<usize>) -> anyhow::Result<Infallible> {
         loop {
             self.reread_hosts();
-            size.send_replace(self.hosts.len());
             let history = self.history().await?;
             let mut answers = self.network.prober.probe(&self.hosts).await;
             let strangers = history.remove_strangers(&mut answers);
             let own = status_of(&self.group).await?;
+            let answers: Arc<[Answer]> = answers.into();
+            self.network.publish(answers.clone());
+            size.send_replace(data_hosts(&own, &answers));
+            self.spread_news(&own, &answers);
 
             self.check_verdict(&history, &own, &answers)?;
             self.check(&own, &answers, &strangers).await?;
             self.restrain_copy(&own, &answers).await?;
-            self.remember(&own).await?;
+            self.remember(&own, &answers).await?;
             if is_empty(&own) {
                 self.bootstrap_if_first(&own, &answers).await?;
             } else if own.serving {
@@ -208,6 +244,21 @@ impl Membership {
                 BUSY_INTERVAL
             })
             .await;
+        }
+    }
+
+    fn spread_news(&mut self, own: &StatusReply, answers: &[Answer]) {
+        self.news.update(&self.process, own, answers);
+        let store = self.network.prober.note.lock().backup_store;
+        if own.leader != own.id {
+            news::follow_backups(&mut self.problems, &self.process, store, answers);
+        } else if store.is_none() {
+            *self.process.backups.lock() = None;
+            if self.process.is_restoring.load(Relaxed) {
+                self.problems.report("restore", || {
+                    "a restore has not finished, and this primary lacks pontoon-backup".into()
+                });
+            }
         }
     }
 
@@ -277,7 +328,8 @@ impl Membership {
                  it draws a new one"
             );
         }
-        checks::check_hosts(&mut self.problems, own, answers)?;
+        let witness = self.config.witness.as_ref();
+        checks::check_hosts(&mut self.problems, own, answers, witness)?;
         checks::check_histories(&mut self.problems, own, answers, strangers)?;
 
         if !has_primary(answers) && voters(own).any(|id| id == own.id) {
@@ -290,9 +342,28 @@ impl Membership {
             if follows_primary && is_last && self.network.prober.take_over(own).await.is_ok() {
                 return Ok(());
             }
+            if !follows_primary
+                && self.config.text("pontoon-ephemeral") == "yes"
+                && checks::is_last_survivor(own, answers)
+            {
+                return Err(self.continue_alone(own));
+            }
             checks::report_missing_primary(&mut self.problems, own, answers, follows_primary);
         }
         Ok(())
+    }
+
+    /// Returns the error that makes the last member of a group without volumes start again.
+    fn continue_alone(&self, own: &StatusReply) -> anyhow::Error {
+        tracing::warn!(
+            "most members have returned empty, and pontoon-ephemeral is set; restarting"
+        );
+        if is_witness(own) {
+            let retired = self.directory.update(|state| state.is_retired = true);
+            return retired.err().unwrap_or(Restart { token: None }.into());
+        }
+        let token = Some(recovery::token(own.id, voters(own)));
+        Restart { token }.into()
     }
 
     /// Lets a copy have contact with the most complete node, and with all once it has caught up.
@@ -332,9 +403,19 @@ impl Membership {
     }
 
     /// Keeps on disk what the next start needs to know about the group.
-    async fn remember(&mut self, own: &StatusReply) -> anyhow::Result<()> {
+    async fn remember(&mut self, own: &StatusReply, answers: &[Answer]) -> anyhow::Result<()> {
         let mut group_id = self.directory.state().group_id;
-        if let Some(record) = record::exchange(&self.group.engine, own, group_id.clone()).await {
+        if is_witness(own) {
+            // It has no data, and so no record of its own.
+            let is_own = |a: &&Answer| a.status.as_ref().is_ok_and(|s| s.id == own.leader);
+            let primary = primary_of(answers).filter(is_own);
+            group_id = primary
+                .and_then(Answer::group_id)
+                .map(Into::into)
+                .or(group_id);
+        } else if let Some(record) =
+            record::exchange(&self.group.engine, own, group_id.clone()).await
+        {
             group_id = Some(record.group_id);
             self.network.prober.note.lock().used_ids = record.used_ids;
         }
@@ -382,8 +463,9 @@ impl Membership {
     ) -> anyhow::Result<()> {
         let statuses = || answers.iter().map(|answer| answer.status.as_ref().ok());
         let all_empty = statuses().all(|status| status.is_some_and(is_empty));
-        let is_first = statuses().next().flatten().is_some_and(|s| s.id == own.id);
-        if !all_empty || !is_first {
+        let first = answers.iter().find(|answer| !answer.is_witness());
+        let first = first.filter(|first| first.status.as_ref().is_ok_and(|s| s.id == own.id));
+        let Some(Answer { host, .. }) = first.filter(|_| all_empty) else {
             self.all_empty_since = None;
             self.problems.report("waiting", || {
                 "this member is empty, and waits for a primary to add it, or for all members of a \
@@ -391,7 +473,7 @@ impl Membership {
                     .into()
             });
             return Ok(());
-        }
+        };
         if self
             .all_empty_since
             .get_or_insert_with(Instant::now)
@@ -406,7 +488,6 @@ impl Membership {
             state.is_sole_member = true;
             state.group_id = Some(directory::new_group_id());
         })?;
-        let host = &answers[0].host;
         let member = Member {
             peer_addr: host.peer_addr.clone(),
             client_addr: host.client_addr.clone(),

@@ -26,7 +26,8 @@ use pontoon_raft::group::Group;
 use pontoon_server::Server;
 use pontoon_server::dropin::{self, Stamp};
 
-use self::agreement::{Agreement, TAKEN_ENTRY};
+use self::agreement::Agreement;
+pub(crate) use self::agreement::TAKEN_ENTRY;
 use self::exchange::Member;
 pub(crate) use self::exchange::{AclCommand, run_acl_command};
 pub(crate) use self::saved::SaveKey;
@@ -79,7 +80,7 @@ pub(crate) fn check_users_are_current(core: &EngineState, config: &Config) -> an
 }
 
 impl Opening {
-    /// `size` is the number of hosts in the group.
+    /// `size` is the number of hosts in the group that hold data.
     pub(crate) fn new(
         config: Arc<Config>,
         server: Arc<Server>,
@@ -151,7 +152,7 @@ impl Opening {
 
             if let Some(running) = running {
                 let mut names = member.values.lock().differences(&running);
-                names.retain(|name| !crate::config::describes_host(name));
+                names.retain(|name| !crate::config::describes_host(name) && name != "replicaof");
                 if names != logged && !names.is_empty() {
                     tracing::warn!(
                         "this member's files differ from the group's configuration in: {}. The \

@@ -28,6 +28,7 @@ use pontoon_server::listener::{self, Pool};
 
 use crate::config::Config;
 use crate::isolation::Isolation;
+use crate::members::hosts::peer_port;
 
 const BACKLOG: i32 = 4096;
 /// Clients wait this long in the kernel's queue before they get a reply, so that they do not
@@ -248,6 +249,28 @@ pub(crate) fn bind_all(addresses: &str, port: u16) -> anyhow::Result<Vec<std::ne
         }
     }
     Ok(sockets)
+}
+
+/// Like [`bind_all`], for the runtime on which it is called.
+pub(crate) fn listen_on(addresses: &str, port: u16) -> anyhow::Result<Vec<TcpListener>> {
+    let sockets = bind_all(addresses, port)?.into_iter();
+    let sockets: Vec<_> = sockets
+        .map(TcpListener::from_std)
+        .collect::<Result<_, _>>()?;
+    ensure!(!sockets.is_empty(), "`bind` has no available address");
+    Ok(sockets)
+}
+
+/// Listens on the peer port that belongs to the client port `port`.
+pub(crate) fn bind_for_members(config: &Config, port: u16) -> anyhow::Result<Vec<TcpListener>> {
+    let port = peer_port(port)?;
+    let addresses = if config.is_implicit_group {
+        "127.0.0.1"
+    } else {
+        config.text("bind")
+    };
+    listen_on(addresses, port)
+        .with_context(|| format!("cannot listen for the other members on port {port}"))
 }
 
 fn resolve(name: &str, port: u16) -> io::Result<SocketAddr> {

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, anyhow};
+use futures_util::future::OptionFuture;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::spawn_blocking;
 
@@ -21,6 +22,7 @@ use pontoon_server::dropin::{self, Request, Stamp};
 
 use crate::alone::journal::Journal;
 use crate::alone::{self, Alone, conversion};
+use crate::backups::{Backups, Store};
 use crate::config::Config;
 use crate::control::{Control, Signals};
 use crate::directory::{self, Directory, EarlierServer};
@@ -29,13 +31,15 @@ use crate::fork::Task;
 use crate::isolation::Isolation;
 use crate::jobs::Writer;
 use crate::locks::Locks;
+use crate::members::recovery::Restart;
 use crate::members::{Membership, arrival, ballast, network};
 use crate::opening::{Opening, SaveKey};
 use crate::ports::{Gate, Ports};
 use crate::redis_files::RedisFiles;
 use crate::save::Saver;
 use crate::service_manager::ServiceManager;
-use crate::{load, replica_copies, sizing};
+use crate::status::{self, Status};
+use crate::{load, replica_copies, sentinel, sizing};
 
 /// The log filters of a member and of a single server. The omitted lines describe a managed node.
 const MEMBER_LOG: &str = "info,pontoon_node::lifecycle=warn,pontoon_raft::join_guard=warn,\
@@ -50,6 +54,7 @@ struct Startup {
     ports: Ports,
     manager: ServiceManager,
     gate: Gate,
+    status: Arc<Status>,
 }
 
 /// Runs the server until it stops.
@@ -59,7 +64,7 @@ pub(crate) fn run(config: Config) -> anyhow::Result<()> {
     let result = start(Arc::new(config));
     match &result {
         Ok(()) => tracing::info!("Pontoon is now ready to exit"),
-        Err(error) if has_log => tracing::error!("{error:#}"),
+        Err(error) if has_log && !error.is::<Restart>() => tracing::error!("{error:#}"),
         Err(_) => {}
     }
     result
@@ -85,7 +90,10 @@ fn start(config: Arc<Config>) -> anyhow::Result<()> {
     let secret = secret_file
         .filter(|_| !config.members.is_empty())
         .map(network::read_secret);
-    let secret = secret.transpose().context("pontoon-secret-file")?;
+    let mut secret = secret.transpose().context("pontoon-secret-file")?;
+    if let Some(store) = Store::of(&config)?.filter(|_| config.is_implicit_group) {
+        secret = Some(store.derive_secret()?);
+    }
     let ports = Ports::bind(&config)?;
     let mut locks = Locks::default();
     if secret.is_some() {
@@ -109,11 +117,13 @@ fn start(config: Arc<Config>) -> anyhow::Result<()> {
         ports,
         manager,
         gate: Gate::default(),
+        status: Arc::default(),
     };
     let runtime = pontoon_term::runtime(pontoon_config::Node::default().raft_threads())?;
     let result = runtime.block_on(async {
         let mut signals = Signals::install()?;
         startup.ports.serve(&startup.gate)?;
+        status::serve(&startup.config, &startup.status)?;
         startup.manager.notify("STATUS=Loading the data");
         tracing::info!("Server initialized");
 
@@ -174,12 +184,13 @@ impl Startup {
         signals: &mut Signals,
     ) -> anyhow::Result<()> {
         let (env, requests) = ServerEnv::new(&self.config, None, true)?;
+        let env = self.status.env.get_or_init(|| Arc::new(env));
         let start = async {
             if let Some(conversion) = conversion {
                 spawn_blocking(|| conversion.wait()).await??;
             }
             let node_config = env::node_config(&self.config, None);
-            let server = pontoon_node::volatile::start(&env, &node_config).await?;
+            let server = pontoon_node::volatile::start(&**env, &node_config).await?;
 
             let config = self.config.clone();
             let process = env.process.clone();
@@ -193,7 +204,7 @@ impl Startup {
 
         replica_copies::install(&server, alone.earlier_server.loader());
         let writer = Writer::Alone(Arc::new(alone));
-        self.serve(&env, server, writer, requests, signals).await
+        self.serve(env, server, writer, requests, signals).await
     }
 
     async fn serve_member(
@@ -210,11 +221,12 @@ impl Startup {
             _ = signals.next() => return Ok(()),
         };
         let (env, requests) = ServerEnv::new(&self.config, Some(network), false)?;
+        let env = self.status.env.get_or_init(|| Arc::new(env));
         let node_config = env::node_config(&self.config, Some(&directory));
 
         let (stop, stopping) = oneshot::channel::<()>();
         let stopping = async { stopping.await.unwrap_or_default() };
-        let node = pontoon_node::run(&env, node_config, stopping);
+        let node = pontoon_node::run(&**env, node_config, stopping);
         let explain = |error| explain_node_error(error, &directory);
         let mut node = std::pin::pin!(async { node.await.map_err(explain) });
         let (group, server) = tokio::select! {
@@ -227,6 +239,11 @@ impl Startup {
         };
 
         let serve = async {
+            if env.process.is_witness {
+                return self
+                    .serve_witness(env, &server, (group, directory.clone()), signals)
+                    .await;
+            }
             let earlier_server = tokio::select! {
                 adopted = adopt_files(&self.config, &server, &directory) => adopted?,
                 _ = signals.next() => return Ok(()),
@@ -243,7 +260,7 @@ impl Startup {
             };
             let writer = Writer::Member(Arc::new(saver), group);
             tokio::select! {
-                result = self.serve(&env, server, writer, requests, signals) => result,
+                result = self.serve(env, server, writer, requests, signals) => result,
                 never = self.manager.limit_wait_for_group() => match never {},
             }
         };
@@ -260,6 +277,26 @@ impl Startup {
             directory::remove_incomplete_node()?;
         }
         result
+    }
+
+    /// Takes part in the group until a signal arrives. The client ports stay closed.
+    async fn serve_witness(
+        &self,
+        env: &ServerEnv,
+        server: &Server,
+        node: (Arc<Group>, Arc<Directory>),
+        signals: &mut Signals,
+    ) -> anyhow::Result<()> {
+        tracing::info!("This member is the witness, so it holds no data and accepts no clients");
+        env.is_open.send_replace(true);
+        self.manager.report_ready();
+
+        let size = watch::Sender::default();
+        tokio::select! {
+            Err(error) = maintain_group(env, Some(node), &size) => Err(error),
+            Err(error) = sentinel::serve(env, server) => Err(error),
+            _ = signals.next() => Ok(()),
+        }
     }
 
     /// Opens the ports, and serves requests until the server must exit.
@@ -280,7 +317,12 @@ impl Startup {
             Writer::Member(saver, _) => saver.key.clone(),
             Writer::Alone(_) => None,
         };
-        let control = Control::new(config.clone(), server.clone(), env.process.clone(), writer);
+        let process = || env.process.clone();
+        let (backups, backup_task) = Store::of(config)?
+            .zip(env.network.clone())
+            .map(|(store, network)| Backups::new(store, server.clone(), process(), network))
+            .unzip();
+        let control = Control::new(config.clone(), server.clone(), process(), writer, backups);
 
         let (size, sizes) = watch::channel(config.members.len());
         let group = node.as_ref().map(|(group, _)| group.clone());
@@ -295,6 +337,8 @@ impl Startup {
         let result = tokio::select! {
             result = control.run(requests, signals, &self.ports) => result,
             Err(error) = maintain_group(env, node, &size) => Err(error),
+            Some(Err(error)) = OptionFuture::from(backup_task) => Err(error),
+            Err(error) = sentinel::serve(env, &server) => Err(error),
             Err(error) = self.open(env, &server, opening, isolation) => Err(error),
         };
         self.manager.notify("STOPPING=1");
@@ -316,6 +360,7 @@ impl Startup {
         dropin::stop_waiting(server);
         self.gate.send_replace(env.pool.get().cloned());
         self.ports.open().context("cannot accept clients")?;
+        env.is_open.send_replace(true);
 
         let is_exposed = self.config.setting("protected-mode") == "no";
         if is_exposed && server.users.load().open() {
@@ -387,7 +432,13 @@ async fn maintain_group(
     let Some(((group, directory), network)) = node.zip(env.network.clone()) else {
         return std::future::pending().await;
     };
-    let membership = Membership::new(env.config.clone(), group, network, directory);
+    let membership = Membership::new(
+        env.config.clone(),
+        env.process.clone(),
+        group,
+        network,
+        directory,
+    );
     tokio::select! {
         result = membership.run(size) => result,
         never = ballast::maintain() => match never {},

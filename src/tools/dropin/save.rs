@@ -27,7 +27,7 @@ pub(crate) const BUFFER_LEN: usize = 256 * 1024;
 const SYNC_BYTES: u64 = 4 << 20;
 
 /// The entry among the settings that tells all members which server came before the group.
-const EARLIER_SERVER_ENTRY: &str = "earlier-server";
+pub(crate) const EARLIER_SERVER_ENTRY: &str = "earlier-server";
 
 /// Stores the earlier server, unless the group already knows one.
 pub(crate) fn store_earlier_server(core: &mut EngineState, earlier_server: EarlierServer) {

@@ -48,8 +48,8 @@ fn machine_memory() -> Option<u64> {
     Some(kib << 10)
 }
 
-/// Raises the open file limit for `wanted` clients, and returns how many of them fit.
-pub(crate) fn maxclients(wanted: u64, is_member: bool) -> u64 {
+/// Raises the open file limit for `wanted` clients on each of `ports`, and returns how many fit.
+pub(crate) fn maxclients(wanted: u64, ports: u64, is_member: bool) -> u64 {
     let (own, spare) = if is_member {
         (FILES_RESERVED, CLIENTS_RESERVED)
     } else {
@@ -61,8 +61,8 @@ pub(crate) fn maxclients(wanted: u64, is_member: bool) -> u64 {
     };
     rlimit::reserve_files(own);
 
-    let _ = rlimit::ensure_open_files(wanted + spare + own, "its clients");
-    let possible = rlimit::client_files().saturating_sub(spare).max(1);
+    let _ = rlimit::ensure_open_files(wanted * ports + spare + own, "its clients");
+    let possible = (rlimit::client_files().saturating_sub(spare) / ports).max(1);
     if possible < wanted {
         tracing::warn!(
             "maxclients is reduced from {wanted} to {possible}; to allow more clients, raise the \

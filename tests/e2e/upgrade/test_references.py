@@ -11,6 +11,7 @@ from collections import defaultdict
 import pytest
 
 from harness import REPOSITORY, Cluster, metrics, pontoon, wait_for
+from operated_groups import admin, backup_flags, fetch, wait_for_backups
 from ports import free_port
 from reference_pages import (
     AS_IN_REDIS,
@@ -149,7 +150,11 @@ def assert_info_page(replies):
     assert UNDESCRIBED not in info_fields().values(), "describe the new fields on the page"
 
 
-def test_the_pages_about_metrics_and_info_are_current(launch, new_cluster, new_console):
+def test_the_pages_about_metrics_and_info_are_current(
+    launch, new_cluster, new_console, serve, tmp_path
+):
+    status_port = free_port()
+    member = serve(*backup_flags(tmp_path), "--pontoon-status-port", status_port)
     source = new_cluster("business", "--unrestricted")
     standby = launch(Cluster, "hobbyist", ["--standby-of", source.dir])
     sharded = launch(Sharded, "hobbyist", 2)
@@ -165,9 +170,12 @@ def test_the_pages_about_metrics_and_info_are_current(launch, new_cluster, new_c
     wait_for("an estimate of the hit ratio", has_hit_estimate)
 
     replies = [service.command("INFO", "everything") for service in (source, standby, sharded)]
+    wait_for_backups(member)
+    replies.append(pontoon("admin", "command", "--dir", member.dir, "INFO", "pontoon").stdout)
     assert_info_page(replies)
 
-    node_rows = list(metric_rows(metrics(source.primary())))
+    scrapes = metrics(source.primary()), fetch(status_port, "/metrics")[1]
+    node_rows = list(metric_rows(*scrapes))
     assert_metrics_page(
         {
             "Node": node_rows,
@@ -274,8 +282,11 @@ def run_region_commands(outputs, source, standby, tmp_path):
     outputs.run("cluster add-node", *at)
 
 
-def test_the_page_about_json_output_is_current(launch, new_cluster, tmp_path):
+def test_the_page_about_json_output_is_current(launch, new_cluster, serve, tmp_path):
     outputs = Outputs()
+    member = serve(*backup_flags(tmp_path))
+    outputs["admin backup"].append(admin(member, "backup"))
+    outputs["admin restore"].append(admin(member, "restore", "--time", "now", "--yes"))
     run_tools(outputs, tmp_path)
     run_node_commands(outputs, new_cluster("business", "--set=http=yes"))
 

@@ -204,6 +204,7 @@ impl Clients {
             names: Names::new(self.names.clone()),
             footprint: Footprint::default(),
             announced: Mutex::default(),
+            announced_host: Mutex::default(),
             capa_redirect: AtomicBool::new(false),
             capa_shards: AtomicBool::new(false),
             routed_by: AtomicU64::new(match kind {

@@ -72,6 +72,9 @@ fn debug(exec: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(
         }
         ("rules", 2) if exec.session.login.is_admin => return rules(exec, out),
         ("correct-clock", 2) if exec.session.login.is_admin => return correct_clock(exec, out),
+        ("group", 3) if exec.session.login.is_admin => {
+            return crate::dropin::request_operation(exec, args[2]);
+        }
         ("digest", 2) => {
             let digest = exec.core.ks.digest_without_version();
             out.simple(&format!("{digest:040x}"));

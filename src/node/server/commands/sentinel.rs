@@ -1,7 +1,9 @@
 //! The discovery commands of Redis Sentinel, so that a client that is configured for it finds the
 //! service's stable endpoints.
 //!
-//! Invariant: the endpoints do not change in a failover, so no `+switch-master` is ever published.
+//! The Sentinel port of `pontoon server` gives the same replies about its own [`Instances`].
+//!
+//! Invariant: the endpoints do not change in a failover, so no `+switch-master` is published here.
 
 use pontoon_engine::command::{Args, CommandError, help, table};
 use pontoon_resp::ReplyBuffer;
@@ -11,13 +13,13 @@ use crate::dispatch::{Exec, Handler};
 use crate::endpoints::{Endpoints, split};
 
 pub(super) const COMMANDS: &[(&str, Handler)] = &[
-    ("sentinel|get-master-addr-by-name", primary_address),
+    ("sentinel|get-master-addr-by-name", describe),
     ("sentinel|help", help),
-    ("sentinel|master", primary),
+    ("sentinel|master", describe),
     ("sentinel|masters", primaries),
-    ("sentinel|replicas", replicas),
+    ("sentinel|replicas", describe),
     ("sentinel|sentinels", sentinels),
-    ("sentinel|slaves", replicas),
+    ("sentinel|slaves", describe),
 ];
 
 const NO_PRIMARY: CommandError =
@@ -31,39 +33,87 @@ const NEEDS_INFO: CommandError = CommandError::new(
 /// The library name of StackExchange.Redis, which is also part of its default client name.
 const STACK_EXCHANGE: &str = "SE.Redis";
 
-/// Returns the service endpoint or, if the node knows none, the primary's own address.
-fn service_address(exec: &Exec<'_>) -> Result<String, CommandError> {
-    let endpoints = Endpoints::of(exec);
-    let configured = endpoints.service();
-    let view = exec.server.view.borrow();
-    let announced = view.leader.as_ref().map(|leader| leader.announced.as_str());
-    configured.or(announced).map(String::from).ok_or(NO_PRIMARY)
+/// The servers that a Sentinel knows, each as `host:port`.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Instances {
+    pub primary: String,
+    pub replicas: Vec<String>,
+    pub other_sentinels: Vec<String>,
 }
 
-fn primary_address(
+impl Instances {
+    /// The service's endpoints. If the node knows none, the primary's own address stands in.
+    fn of(exec: &Exec<'_>) -> Result<Instances, CommandError> {
+        let endpoints = Endpoints::of(exec);
+        let view = exec.server.view.borrow();
+        let announced = view.leader.as_ref().map(|leader| leader.announced.as_str());
+        Ok(Instances {
+            primary: endpoints.service().or(announced).ok_or(NO_PRIMARY)?.into(),
+            replicas: Vec::from_iter(endpoints.replica().map(String::from)),
+            other_sentinels: Vec::new(),
+        })
+    }
+
+    /// Replies to a subcommand about the master `name`. Returns false if it is another subcommand.
+    pub fn reply(&self, subcommand: &[u8], name: &[u8], out: &mut ReplyBuffer) -> bool {
+        let (host, port) = split(&self.primary);
+        let port = port.to_string();
+        match &subcommand.to_ascii_lowercase()[..] {
+            b"get-master-addr-by-name" | b"get-primary-addr-by-name" => {
+                out.array(2);
+                out.bulk(host.as_bytes());
+                out.bulk(port.as_bytes());
+            }
+            b"master" | b"primary" => self.write_primary(name, out),
+            b"masters" | b"primaries" => {
+                out.array(1);
+                self.write_primary(name, out);
+            }
+            b"replicas" | b"slaves" => {
+                let details = [
+                    ("master-link-status", "ok"),
+                    ("master-host", host),
+                    ("master-port", &port),
+                    ("slave-priority", "100"),
+                ];
+                write_instances(out, &self.replicas, "slave", &details);
+            }
+            b"sentinels" => write_instances(out, &self.other_sentinels, "sentinel", &[]),
+            _ => return false,
+        }
+        true
+    }
+
+    fn write_primary(&self, name: &[u8], out: &mut ReplyBuffer) {
+        let replicas = self.replicas.len().to_string();
+        let sentinels = self.other_sentinels.len().to_string();
+        let details = [
+            ("num-slaves", replicas.as_str()),
+            ("num-other-sentinels", &sentinels),
+            ("quorum", "1"),
+            ("config-epoch", "0"),
+        ];
+        write_instance(out, name, &self.primary, "master", &details);
+    }
+}
+
+fn describe(
     exec: &mut Exec<'_>,
-    _: Args<'_>,
+    args: Args<'_>,
     out: &mut ReplyBuffer,
 ) -> Result<(), CommandError> {
-    let address = service_address(exec)?;
-    let (host, port) = split(&address);
-    out.array(2);
-    out.bulk(host.as_bytes());
-    out.bulk(port.to_string().as_bytes());
+    Instances::of(exec)?.reply(args[1], args[2], out);
     Ok(())
 }
 
-fn primary(exec: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
-    write_primary(exec, args[2], &service_address(exec)?, out);
-    Ok(())
-}
-
-fn primaries(exec: &mut Exec<'_>, _: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
+fn primaries(
+    exec: &mut Exec<'_>,
+    args: Args<'_>,
+    out: &mut ReplyBuffer,
+) -> Result<(), CommandError> {
     refuse_probe(exec)?;
-    let address = service_address(exec)?;
     let name = config::shown(exec.server, exec.core, "sentinel-name");
-    out.array(1);
-    write_primary(exec, name.as_bytes(), &address, out);
+    Instances::of(exec)?.reply(args[1], name.as_bytes(), out);
     Ok(())
 }
 
@@ -88,36 +138,11 @@ fn refuse_probe(exec: &mut Exec<'_>) -> Result<(), CommandError> {
     allowed.map_err(|_| NEEDS_INFO)
 }
 
-fn write_primary(exec: &Exec<'_>, name: &[u8], address: &str, out: &mut ReplyBuffer) {
-    let has_replica = Endpoints::of(exec).replica().is_some();
-    let details = [
-        ("num-slaves", if has_replica { "1" } else { "0" }),
-        ("num-other-sentinels", "0"),
-        ("quorum", "1"),
-        ("config-epoch", "0"),
-    ];
-    write_instance(out, name, address, "master", &details);
-}
-
-fn replicas(exec: &mut Exec<'_>, _: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
-    let endpoints = Endpoints::of(exec);
-    let Some(address) = endpoints.replica() else {
-        out.array(0);
-        return Ok(());
-    };
-
-    let service = service_address(exec)?;
-    let (host, port) = split(&service);
-    let port = port.to_string();
-    let details = [
-        ("master-link-status", "ok"),
-        ("master-host", host),
-        ("master-port", &port),
-        ("slave-priority", "100"),
-    ];
-    out.array(1);
-    write_instance(out, address.as_bytes(), address, "slave", &details);
-    Ok(())
+fn write_instances(out: &mut ReplyBuffer, all: &[String], role: &str, details: &[(&str, &str)]) {
+    out.array(all.len());
+    for address in all {
+        write_instance(out, address.as_bytes(), address, role, details);
+    }
 }
 
 fn write_instance(

@@ -162,9 +162,9 @@ fn role(exec: &mut Exec<'_>, _: Args<'_>, out: &mut ReplyBuffer) -> Result<(), C
             out.bulk(port.to_string().as_bytes());
             out.bulk_uint(position.of_standby(*matched));
         }
-        for (addr, port, offset) in &replicas {
+        for (host, port, offset) in &replicas {
             out.array(3);
-            out.bulk(split(addr).0.as_bytes());
+            out.bulk(host.as_bytes());
             out.bulk(port.to_string().as_bytes());
             out.bulk_uint(*offset);
         }

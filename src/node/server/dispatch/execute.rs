@@ -12,15 +12,16 @@ use smallvec::SmallVec;
 
 use pontoon_common::limits::BATCH_LEN_MAX;
 use pontoon_common::memory;
+use pontoon_common::time::stamp;
 use pontoon_engine::budget::transactions::{self, Meter};
 use pontoon_engine::command::batch::Savepoint;
 use pontoon_engine::command::blocking::{self, Block, BlockedReply, ReplySlot, Waiter};
 use pontoon_engine::command::ctx::Stats;
-use pontoon_engine::command::table::{CommandId, Control, Flags, Spec};
+use pontoon_engine::command::table::{CommandId, Control, Flags, Properties, Spec};
 use pontoon_engine::command::{self, Args, CommandError, Ctx, tracking};
 use pontoon_engine::propagate::record_command;
 use pontoon_engine::state::events;
-use pontoon_engine::{EngineState, budget, command_log, indexes, tiering};
+use pontoon_engine::{EngineState, budget, clock, command_log, indexes, tiering};
 use pontoon_keyspace::locks::Locks;
 use pontoon_resp::ReplyBuffer;
 
@@ -241,6 +242,8 @@ impl<'a> Call<'a> {
         outcome: &mut HandlerOutcome,
     ) {
         let Call { spec, args, .. } = *self;
+        let flushes = spec.has_property(Properties::FLUSHES);
+        let keys_before = if flushes { core.ks.len() } else { 0 };
         let mut ctx = core.ctx(session.db);
         identify(&mut ctx, session);
         if let Err(error) = handler(&mut ctx, args, out) {
@@ -264,9 +267,28 @@ impl<'a> Call<'a> {
             track_reads(core, session, spec, args);
         }
 
-        if spec.full_name == "flushall" && outcome.result.is_ok() {
-            self.finish_flush(core, out, outcome);
+        if flushes && outcome.result.is_ok() {
+            self.log_flush(core, session, keys_before.saturating_sub(core.ks.len()));
+            if spec.full_name == "flushall" {
+                self.finish_flush(core, out, outcome);
+            }
         }
+    }
+
+    /// Tells the operator who has deleted the `keys`, and which time a restore must go back to.
+    #[cold]
+    fn log_flush(&self, core: &EngineState, session: &Session, keys: usize) {
+        if session.replication.is_replay {
+            return;
+        }
+        let command = self.spec.full_name.to_ascii_uppercase();
+        let before = stamp(clock::cluster_ms(core).saturating_sub(1));
+        let text = format!("{command} deleted {keys} keys; the last time before it is {before}");
+
+        let user = session.login.identity.user().escape_ascii();
+        let db = (command == "FLUSHDB").then_some(session.db);
+        tracing::warn!(%user, client = %session.client.addr, db, "{text}");
+        self.server.note_event(&text);
     }
 
     /// Redis saves during FLUSHALL if `save` is configured.

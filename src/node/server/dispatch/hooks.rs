@@ -156,6 +156,9 @@ pub(crate) trait DropinHooks {
     /// The error of a write while the files cannot be written.
     fn check_files(&self, spec: &Spec, flags: Flags) -> Option<CommandError>;
 
+    /// Adds a warning to the events on the status page.
+    fn note_event(&self, text: &str);
+
     /// Tells the process of a FLUSHALL.
     fn note_flush(&self);
 

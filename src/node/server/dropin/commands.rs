@@ -13,7 +13,7 @@ use pontoon_engine::command::{Args, CommandError, args};
 use pontoon_engine::command_log;
 use pontoon_resp::ReplyBuffer;
 
-use super::{Job, Process, process_of};
+use super::{Failover, Job, Operation, Process, process_of};
 use crate::clients::Client;
 use crate::dispatch::{Exec, Handler, renames};
 use crate::scripts::busy;
@@ -36,6 +36,7 @@ const OTHER_COMMANDS: &[(&str, Handler)] = &[
         use_acl_file(exec, Action::SaveUsers)
     }),
     ("waitaof", waitaof),
+    ("failover", super::operations::failover),
 ];
 
 static LOCAL_HANDLERS: LazyLock<Vec<Option<Handler>>> = LazyLock::new(|| by_id(LOCAL_COMMANDS));
@@ -49,7 +50,7 @@ const SETUP_COMMANDS: [&str; 3] = ["select", "client|setinfo", "client|setname"]
 const SAVE_IN_PROGRESS: CommandError = CommandError::new("ERR Background save already in progress");
 
 /// What a client asks of the process.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Action {
     /// Run a job, and then decrement [`super::saves::History::unfinished`].
     Write(Job),
@@ -64,6 +65,8 @@ pub enum Action {
     },
     LoadUsers,
     SaveUsers,
+    Failover(Failover),
+    Operation(Operation),
 }
 
 /// An action, with the client that waits for its result.
@@ -110,12 +113,17 @@ impl Request {
 
     /// Replies OK, or with an error.
     pub fn reply(self, result: anyhow::Result<()>) {
+        self.reply_with(result.map(|()| "OK"));
+    }
+
+    /// Replies with one line of text, or with an error.
+    pub fn reply_with(self, result: anyhow::Result<impl std::fmt::Display>) {
         let Some(reply_slot) = self.reply_slot else {
             return;
         };
         let line = match (self.fixed_reply, result) {
             (Some(text), _) => format!("+{text}"),
-            (None, Ok(())) => "+OK".into(),
+            (None, Ok(text)) => format!("+{text}"),
             (None, Err(error)) => format!("-ERR {error:#}").replace(['\r', '\n'], " "),
         };
 
@@ -207,7 +215,7 @@ fn process<'a>(exec: &Exec<'a>) -> &'a Process {
 fn enqueue(process: &Process, request: Request) -> Result<(), CommandError> {
     // The lock keeps the process from finishing a save before it is counted.
     let mut saves = process.saves();
-    let action = request.action;
+    let action = request.action.clone();
     let queued = process.requests.try_send(request);
     queued.map_err(|_| CommandError::new("ERR too many saves are waiting; try again later"))?;
 
@@ -218,7 +226,7 @@ fn enqueue(process: &Process, request: Request) -> Result<(), CommandError> {
 }
 
 /// Queues a request whose result is the command's reply.
-fn send(exec: &mut Exec<'_>, action: Action) -> Result<(), CommandError> {
+pub(super) fn send(exec: &mut Exec<'_>, action: Action) -> Result<(), CommandError> {
     if exec.session.execution.is_nested {
         return Err(CommandError::new(
             "ERR Command not allowed inside a transaction",

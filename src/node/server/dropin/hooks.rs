@@ -74,6 +74,12 @@ impl DropinHooks for Server {
         check_files(self, spec, flags)
     }
 
+    fn note_event(&self, text: &str) {
+        if let Some(process) = process_of(self) {
+            process.events.add(true, text);
+        }
+    }
+
     #[cold]
     fn note_flush(&self) {
         if let Some(process) = process_of(self) {

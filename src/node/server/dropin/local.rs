@@ -22,6 +22,8 @@ type Rewrite = Box<dyn Fn(&Running) -> anyhow::Result<()> + Send + Sync>;
 /// The configuration of this host.
 pub struct Local {
     pub renames: Renames,
+    /// The settings that describe this host, and that a group therefore does not store.
+    pub settings: BTreeMap<String, String>,
     pub tls_files: Mutex<TlsFiles>,
     pub rewrite: Rewrite,
     /// Where a member receives the questions of the others.
@@ -95,13 +97,21 @@ pub(crate) fn adapt_replica_tls(server: &Server, tls: &mut TlsOptions, ca_dir: &
     }
 }
 
-/// The port that a replica tells its primary, and at which Sentinel then looks for it.
-pub(crate) fn announced_port(server: &Server, uses_tls: bool) -> u16 {
-    let process = process_of(server).filter(|_| uses_tls);
-    let tls_port = process.and_then(|process| process.parameters.get("tls-port")?.parse().ok());
-    tls_port
-        .filter(|port| *port != 0)
-        .unwrap_or(server.options.port)
+/// The host, if any, and the port that a replica tells its primary. Sentinel and FAILOVER look for
+/// it there.
+pub(crate) fn announced_address(server: &Server, uses_tls: bool) -> (String, u16) {
+    let Some(process) = process_of(server) else {
+        return (String::new(), server.options.port);
+    };
+    let setting = |name: &str| match process.is_alone {
+        true => server.engine.lock().settings.shown.get(name).cloned(),
+        false => process.local.settings.get(name).cloned(),
+    };
+    let tls_port = process.parameters.get("tls-port").filter(|_| uses_tls);
+    let ports = [setting("replica-announce-port"), tls_port.cloned()];
+    let mut ports = ports.iter().flatten().filter_map(|port| port.parse().ok());
+    let port = ports.find(|port| *port != 0).unwrap_or(server.options.port);
+    (setting("replica-announce-ip").unwrap_or_default(), port)
 }
 
 /// CONFIG REWRITE. It writes the file at once, because Sentinel sends it in a transaction.

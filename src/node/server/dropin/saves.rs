@@ -171,13 +171,13 @@ pub(crate) fn check_appendonly(server: &Server) -> std::io::Result<()> {
     }
 }
 
-/// Closes the connections of all clients, so that none gets a reply that is still waiting.
-pub fn disconnect_clients(server: &Server) {
+/// Closes the connections of all clients but `kept`, so that none gets a reply that is still waiting.
+pub fn disconnect_clients(server: &Server, kept: Option<u64>) {
     for client in server.clients.list() {
         let about = client.about.lock();
         let is_replication = about.replica || about.source;
         drop(about);
-        if !is_replication {
+        if !is_replication && Some(client.id) != kept {
             client.kill();
         }
     }
@@ -192,6 +192,8 @@ pub(crate) fn apply_settings(
     let Some(process) = process_of(server) else {
         return;
     };
+    crate::replicaof::restore::follow_order(server, process, core);
+
     let value = |name| shown(server, core, name);
     let is_append_only = value("appendonly") == "yes";
     let is_durable = stored.get("durability").is_some_and(|mode| mode == "sync");

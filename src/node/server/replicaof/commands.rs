@@ -24,7 +24,7 @@ fn replicaof(
             "ERR REPLICAOF not allowed in cluster mode.",
         ));
     }
-    if !exec.leading() {
+    if !exec.leading() || super::restore::order(exec.core).is_some() {
         return Err(CommandError::LOADING);
     }
     if region::is_standby(exec.core) {
@@ -66,17 +66,9 @@ fn replicaof(
         return Ok(());
     }
 
-    let value = format!("{host} {port}");
-    exec.mutate_system(Mutation::SystemPut {
-        table,
-        name,
-        value: value.as_bytes(),
-    })?;
-    exec.core.refresh_settings();
-    // Blocked commands would modify data that only the source may change from now on.
-    exec.core.unblock_all();
-
-    tracing::info!(source = value, "replication from a source turned on");
+    let source = format!("{host} {port}");
+    exec.mutate_system(super::source_setting(&source))?;
+    super::start_following(exec.core, &source);
     out.ok();
     Ok(())
 }

@@ -72,11 +72,22 @@ pub fn load<T>(
     server: &Arc<Server>,
     read: impl FnOnce(&mut FileLoader<'_>) -> anyhow::Result<T>,
 ) -> anyhow::Result<T> {
+    load_between(server, |_| Ok(()), read, |_| Ok(()))
+}
+
+/// Like [`load`]. `start` and `finish` run under the lock of its first and its last step.
+pub(super) fn load_between<T>(
+    server: &Arc<Server>,
+    start: impl FnOnce(&mut EngineState) -> anyhow::Result<()>,
+    read: impl FnOnce(&mut FileLoader<'_>) -> anyhow::Result<T>,
+    finish: impl FnOnce(&mut EngineState) -> anyhow::Result<()>,
+) -> anyhow::Result<T> {
     let upstream = server.follow.upstream.borrow().clone();
     let mut access = EngineAccess::new(server.clone(), upstream, Arc::default());
     access.start_attempt();
 
     let mut core = access.engine()?;
+    start(&mut core)?;
     core.settings.follows = true;
     let mut loader = FileLoader {
         server,
@@ -90,13 +101,18 @@ pub fn load<T>(
     loader.session.replication.is_replay = true;
 
     let _loading = pontoon_common::memory::Loading::begin();
-    let result = read(&mut loader).map_err(explain_memory)?;
+    let result = read(&mut loader).map_err(explain_memory);
     server.clients.remove(loader.session.client.id);
+    let result = result?;
     loader.writer.finish()?;
 
     let mut core = access.engine()?;
+    finish(&mut core)?;
     core.settings.follows = false;
     super::clear_sync_state(&mut core.ctx(0)).map_err(to_anyhow)?;
+    let last = core.last_uncommitted_batch();
+    drop(core);
+    last.map_or(Ok(()), |batch| access.wait_for_commit(batch))?;
     Ok(result)
 }
 

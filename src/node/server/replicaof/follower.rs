@@ -32,7 +32,7 @@ use super::{COPYING_ROW, OFFSET_ROW, State, UNAPPLIED_ROW, Unapplied, own_group}
 use crate::dispatch::renames::{self, Meaning};
 use crate::dropin::local;
 use crate::limits::{FOLLOW_BATCH_CHANGES, FOLLOW_PAUSE, FOLLOW_PAUSE_MAX, SCRIPT_RUN_MAX};
-use crate::{Session, dispatch};
+use crate::{Server, Session, dispatch};
 
 /// Number of bytes of the replication stream after which the offset is saved even if no data has
 /// changed, for example because the source sent only PINGs.
@@ -125,10 +125,13 @@ impl Follower {
         if own_group::resolves_to_member(&self.access.server, &uri.host, uri.port) {
             return Err(own_group::stop_following(&self.access));
         }
-        let conn = open_source(&uri, &tls, POLL_INTERVAL, self.access.halt.clone())?;
+        let mut conn = open_source(&uri, &tls, POLL_INTERVAL, self.access.halt.clone())?;
         self.access
             .update_link(|link| link.state = State::Handshake);
-        let port = local::announced_port(&self.access.server, uri.tls);
+        let (host, port) = local::announced_address(&self.access.server, uri.tls);
+        if !host.is_empty() {
+            conn.ask(&[b"REPLCONF", b"ip-address", host.as_bytes()])?;
+        }
         let mut source = Source::open(conn, Some(port))?;
 
         let sync_reply = match source.begin(position.as_ref()) {
@@ -182,29 +185,14 @@ impl Follower {
         self.corrected_ms += step_ms;
         self.check_cluster_time()?;
 
-        let setting = |name: &str| core.settings.shown.get(name).cloned().unwrap_or_default();
-        let (host, port) = self
-            .access
-            .upstream
-            .source
-            .clone()
-            .context("no source is configured")?;
-        let uri = Uri {
-            tls: core.settings.is_on("tls-replication"),
-            user: setting("masteruser"),
-            password: setting("masterauth"),
-            host,
-            port,
-        };
-
-        let ca = Some(setting("tls-ca-cert-file")).filter(|path| !path.is_empty());
-        let mut tls = TlsOptions::default();
-        tls.ca = ca.map(PathBuf::from);
-        local::adapt_replica_tls(&self.access.server, &mut tls, &setting("tls-ca-cert-dir"));
+        let source = self.access.upstream.source.clone();
+        let (host, port) = source.context("no source is configured")?;
+        let (uri, tls) = connection_to(&self.access.server, &core, host, port);
 
         let position = core.ks.system.table(Table::Source).get(OFFSET_ROW);
         let position = position.and_then(|text| ReplOffset::parse(text).ok());
-        let timeout = setting("repl-timeout").parse().unwrap_or(60);
+        let timeout = core.settings.shown.get("repl-timeout");
+        let timeout = timeout.and_then(|text| text.parse().ok()).unwrap_or(60);
         drop(core);
 
         self.timeout = Duration::from_secs(timeout);
@@ -495,6 +483,29 @@ impl Drop for Follower {
     fn drop(&mut self) {
         self.access.server.clients.remove(self.session.client.id);
     }
+}
+
+/// How the settings say to connect to the Redis server at this address.
+pub(super) fn connection_to(
+    server: &Server,
+    core: &EngineState,
+    host: String,
+    port: u16,
+) -> (Uri, TlsOptions) {
+    let setting = |name: &str| core.settings.shown.get(name).cloned().unwrap_or_default();
+    let uri = Uri {
+        tls: core.settings.is_on("tls-replication"),
+        user: setting("masteruser"),
+        password: setting("masterauth"),
+        host,
+        port,
+    };
+
+    let ca = Some(setting("tls-ca-cert-file")).filter(|path| !path.is_empty());
+    let mut tls = TlsOptions::default();
+    tls.ca = ca.map(PathBuf::from);
+    local::adapt_replica_tls(server, &mut tls, &setting("tls-ca-cert-dir"));
+    (uri, tls)
 }
 
 /// Fails if a batch of many changes, which has grown from `before` to `after` bytes, has used up

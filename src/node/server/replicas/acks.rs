@@ -30,6 +30,29 @@ impl Replicas {
         }
     }
 
+    /// Whether the replica that listens at `address` has acknowledged every write. If not, it is
+    /// asked for an acknowledgement. Clients must be paused.
+    pub(crate) fn has_all_writes(
+        &self,
+        server: &Server,
+        core: &mut EngineState,
+        address: &(String, u16),
+    ) -> bool {
+        if core.gate.all() != 0 {
+            return false;
+        }
+        let mark = server.last_write();
+        server.request_acks(core, mark);
+
+        let all = self.all.lock();
+        all.values().any(|replica| {
+            let has_all = replica
+                .online_ack()
+                .is_some_and(|a| a.offset >= mark.offset);
+            has_all && replica.listener() == *address
+        })
+    }
+
     /// Counts the online replicas whose last acknowledgement `matches`.
     fn count(&self, matches: impl Fn(&Ack) -> bool) -> usize {
         let all = self.all.lock();

@@ -12,6 +12,9 @@ use crate::dispatch::{Exec, Handler};
 use crate::limits::REPLICA_DATA_MAX;
 use crate::{replicaof, replicas};
 
+/// The longest host name that a replica can announce.
+const HOST_LEN_MAX: usize = 255;
+
 pub(crate) const COMMANDS: &[(&str, Handler)] = &[
     ("sync", |exec, args, out| sync(exec, args, out, false)),
     ("psync", |exec, args, out| sync(exec, args, out, true)),
@@ -31,15 +34,8 @@ fn sync(
         return Ok(());
     }
 
-    // A Redis source that runs FAILOVER sends PSYNC FAILOVER to its replica. Accepting it would
-    // make the source and this service replicate each other. An error makes the source stay the
-    // master.
     if is_psync && args.get(3).is_some_and(|word| args::is(word, "failover")) {
-        return Err(CommandError::new(if exec.core.settings.follows {
-            "ERR PSYNC FAILOVER replid must match my replid."
-        } else {
-            "ERR PSYNC FAILOVER can't be sent to a master."
-        }));
+        replicaof::failover::take_over(exec, args[1])?;
     }
     if region::is_standby(exec.core) {
         // The source's changes arrive without the commands that a Redis replica needs.
@@ -231,7 +227,17 @@ fn replconf(
                 })?;
                 exec.session.client.announced.lock().valkey = Some(version);
             }
-            word if args::is(word, "ip-address") => {}
+            word if args::is(word, "ip-address") => {
+                // The host becomes a part of a line of INFO.
+                let is_plain = |byte: &u8| byte.is_ascii_graphic() && !b",=".contains(byte);
+                if pair[1].len() > HOST_LEN_MAX || !pair[1].iter().all(is_plain) {
+                    return Err(CommandError::new(
+                        "ERR REPLCONF ip-address must be a host name or an IP address",
+                    ));
+                }
+                let host = String::from_utf8_lossy(pair[1]).into();
+                *exec.session.client.announced_host.lock() = Some(host);
+            }
             word => {
                 let text = quoted(word);
                 return Err(CommandError::text(format!(

@@ -97,9 +97,9 @@ impl Replica {
 
     /// The host and the port on which the replica listens, which are the same after it reconnects.
     pub(super) fn listener(&self) -> (String, u16) {
-        let addr = &self.client.addr;
-        let host = addr.rsplit_once(':').map_or(&addr[..], |(host, _)| host);
-        (host.into(), self.port)
+        let announced = self.client.announced_host.lock();
+        let peer = crate::endpoints::split(&self.client.addr).0;
+        (announced.as_deref().unwrap_or(peer).into(), self.port)
     }
 
     /// The last acknowledgement, if the replica has loaded its copy and is still connected.
@@ -181,7 +181,7 @@ impl Replica {
         let backlog = held.map(|held| held + self.spilled.load(Relaxed));
         let ack = *self.acknowledged.lock();
         ReplicaStatus {
-            addr: self.client.addr.clone(),
+            host: self.listener().0,
             port: self.port,
             state: *self.state.lock(),
             offset: ack.map_or(0, |ack| ack.offset),
@@ -193,7 +193,7 @@ impl Replica {
 
 /// A replica's status for INFO. `Display` writes the fields of its `slaveN` line that follow `ip`.
 pub(crate) struct ReplicaStatus {
-    pub addr: String,
+    pub host: String,
     pub port: u16,
     state: State,
     pub offset: u64,

@@ -68,6 +68,9 @@ pub fn write_checkpoint(
 
     let (done, result) = mpsc::channel();
     let mut core = server.engine.lock();
+    if crate::replicaof::restore::order(&core).is_some() {
+        return Err(io::Error::other("a restore has not finished"));
+    }
     // The store may still write to the directory after this save has given up.
     let kept_scratch = scratch.clone();
     let done = Box::new(move |made| {

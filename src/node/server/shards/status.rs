@@ -112,8 +112,8 @@ fn transfer_obstacles(exec: &Exec<'_>) -> Vec<String> {
 fn replica_obstacle(exec: &Exec<'_>) -> Option<String> {
     let replica = exec.server.replicas.statuses().into_iter().next()?;
     Some(format!(
-        "the Redis replica at {} cannot follow keys to other shards; disconnect it first, for \
+        "the Redis replica at {}:{} cannot follow keys to other shards; disconnect it first, for \
          example with REPLICAOF NO ONE",
-        replica.addr
+        replica.host, replica.port
     ))
 }

@@ -8,6 +8,7 @@ use std::time::Duration;
 use anyhow::{Context, bail};
 
 use pontoon_admin_client::resp_client::AdminSession;
+use pontoon_common::time::stamp;
 use pontoon_control::clock::ClockStatus;
 use pontoon_control::durability::DurabilityStatus;
 use pontoon_resp::Value;
@@ -68,6 +69,31 @@ impl Modes {
         self.field("modes").split_terminator(',').collect()
     }
 
+    /// The backup or restore that a group is running, or an empty string.
+    pub(super) fn backup_progress(&self) -> &str {
+        self.field("backup_progress")
+    }
+
+    /// Describes the backups of a group that has any.
+    fn backups(&self) -> Option<String> {
+        let time = |name| match self.count(name) {
+            0 => "none".into(),
+            seconds => stamp(seconds * 1000),
+        };
+        match self.field("backup_status") {
+            "" | "off" => None,
+            "err" => Some(format!(
+                "backups are failing: {}",
+                self.field("backup_last_error")
+            )),
+            _ => Some(format!(
+                "last full backup: {}; last archived log: {}",
+                time("backup_last_full_time"),
+                time("backup_last_log_time")
+            )),
+        }
+    }
+
     /// Describes the changes of a REPLICAOF source that the service failed to apply, if any.
     pub(super) fn replication_loss(&self) -> Option<String> {
         let count = self.count("source_unapplied_changes");
@@ -85,6 +111,7 @@ impl Modes {
                 "import" => "a live import is running".into(),
                 "expiry-suspended" => "no key expires until the import stops".into(),
                 "replicaof" => "the service is read-only until REPLICAOF NO ONE".into(),
+                "restore" => "clients get LOADING until a backup is restored".into(),
                 "client-pause" => format!(
                     "writes wait for another {} ms, or until CLIENT UNPAUSE",
                     self.count("client_pause_remaining_ms")
@@ -97,6 +124,7 @@ impl Modes {
 
         let mut notices: Vec<String> = names.iter().map(explain).collect();
         notices.extend(self.replication_loss());
+        notices.extend(self.backups());
         let skipped = self.count("import_unapplied_changes");
         if skipped > 0 && names.contains(&"import") {
             notices.push(format!("the import has skipped {skipped} keys or changes"));

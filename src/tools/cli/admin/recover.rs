@@ -26,7 +26,7 @@ pub(super) struct Recover {
     /// Configuration file of the surviving node, which must be stopped. Its environment variables
     /// (PONTOON_DATA_DIR and others) also apply
     #[arg(long, value_name = "FILE", conflicts_with = "id")]
-    config: Option<PathBuf>,
+    pub config: Option<PathBuf>,
     /// Id of the surviving node, with --dir. The cluster must be stopped
     #[arg(long, value_name = "ID")]
     id: Option<u64>,

@@ -13,19 +13,22 @@ use pontoon_admin_client::resp_client::AdminSession;
 use pontoon_common::input;
 use pontoon_config as config;
 use pontoon_disk_key::KeyIds;
+use pontoon_dropin::admin as dropin;
 use pontoon_net::tls::files::Pair;
 use pontoon_net::tls::peer::{Credentials, Files};
 use pontoon_proto::{Empty, StatusReply};
 use pontoon_supervisor as supervisor;
 
+/// The data directory in the image of `pontoon server`.
+const IMAGE_DIR: &str = "/data";
 const TIMEOUT_MS: u64 = 10_000;
 const ELECTION_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The cluster's location and the admin credentials.
 #[derive(Debug, Clone, clap::Args)]
 pub(crate) struct TargetArgs {
-    /// Cluster directory [default: pontoon/dev in the user's data directory, unless --addr is
-    /// given]
+    /// Cluster directory, or the `dir` of a member of a group [default: the working directory or
+    /// /data if a server runs there, otherwise pontoon/dev in the user's data directory]
     #[arg(long, value_name = "DIR", global = true, conflicts_with_all = ["addr", "cluster_id", "ca", "cert", "key"])]
     dir: Option<PathBuf>,
     /// Peer address of a node; repeat for more nodes
@@ -82,15 +85,35 @@ impl TargetArgs {
         }
     }
 
+    /// The `dir` of the `pontoon server` that the flags select, if they select one.
+    pub(crate) fn server_dir(&self) -> Option<PathBuf> {
+        let candidates = match &self.dir {
+            Some(dir) => vec![dir.clone()],
+            None if self.addr.is_empty() => vec![".".into(), IMAGE_DIR.into()],
+            None => Vec::new(),
+        };
+        candidates
+            .into_iter()
+            .find(|dir| dropin::is_server_dir(dir))
+    }
+
     /// Determines the nodes' addresses and loads the admin certificate, without connecting.
     pub(crate) fn open(self) -> anyhow::Result<Cluster> {
         let timeout = Duration::from_millis(self.timeout_ms.max(1));
+        if let Some(dir) = self.server_dir() {
+            let (credentials, addrs) = dropin::open(&dir)?;
+            return Ok(Cluster {
+                credentials,
+                addrs,
+                timeout,
+            });
+        }
         if self.dir.is_some() || self.addr.is_empty() {
             let dir = self.dir.map_or_else(supervisor::default_dir, Ok)?;
             let spec = supervisor::read_spec(&dir)?.ok_or_else(|| {
                 anyhow!(
-                    "no cluster found in {}; pass --dir DIR, or --addr, --cluster-id, --ca, \
-                     --cert and --key",
+                    "no cluster found in {}; pass --dir DIR, --config FILE, or --addr, \
+                     --cluster-id, --ca, --cert and --key",
                     dir.display()
                 )
             })?;

@@ -564,6 +564,7 @@ impl Job {
             cluster: cluster_id.into(),
             rules: self.replacement(),
             keeps_earlier_rules: self.keeps_earlier_rules,
+            reader: None,
             capacity: Some(Capacity {
                 memory_mib: spec.memory_mib,
                 maxmemory_percent: config::MAXMEMORY_PERCENT,
@@ -623,6 +624,7 @@ impl Job {
                 ..Capacity::of(&config)
             }),
             pair: pair::of_node(&config).await?,
+            reader: None,
         };
 
         // Restore into a staging directory, so that the node never finds a partial restore.

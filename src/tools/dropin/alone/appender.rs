@@ -288,7 +288,7 @@ impl CommandLog for Appender {
             && let Some(server) = self.server.upgrade()
         {
             tracing::warn!("closing all connections, because their last writes are not on disk");
-            dropin::disconnect_clients(&server);
+            dropin::disconnect_clients(&server, None);
         }
     }
 }

@@ -89,6 +89,8 @@ pub(crate) struct Source {
     /// The data directory, to which the other paths are relative.
     pub dir: PathBuf,
     pub directives: Vec<Directive>,
+    /// What standard input contained, if it was read.
+    pub input: String,
 }
 
 impl Source {
@@ -99,6 +101,7 @@ impl Source {
             file: None,
             dir: std::env::current_dir().context("cannot find the working directory")?,
             directives: Vec::new(),
+            input: String::new(),
         };
 
         if arguments
@@ -116,6 +119,7 @@ impl Source {
             arguments.remove(at);
             let text = read_text(std::io::stdin()).context("cannot read standard input")?;
             source.add(lines(&text, "standard input")?, 0)?;
+            source.input = text;
         }
 
         source.add(flags(arguments)?, 0)?;

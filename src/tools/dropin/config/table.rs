@@ -52,7 +52,11 @@ pub(crate) const GROUPS: &[Group] = &[
         "aof-load-corrupt-tail-max-size appenddirname appendfilename dbfilename"),
     group(Class::Process, "Groups and adoption",
         "pontoon-adopt-partially pontoon-members pontoon-members-file pontoon-recover \
-         pontoon-secret-file"),
+         pontoon-secret-file pontoon-ephemeral pontoon-witness"),
+    group(Class::Process, "Backups",
+        "pontoon-backup pontoon-backup-days pontoon-backup-key-file"),
+    group(Class::Process, "Status and Sentinel clients",
+        "pontoon-sentinel-pass pontoon-sentinel-port pontoon-status-port"),
     group(Class::Setting, "Persistence",
         "aof-load-truncated aof-timestamp-enabled appendfsync appendonly auto-aof-rewrite-min-size \
          auto-aof-rewrite-percentage save stop-writes-on-bgsave-error"),
@@ -80,14 +84,15 @@ pub(crate) const GROUPS: &[Group] = &[
     group(Class::Setting, "Replication with Redis servers",
         "masterauth masteruser min-replicas-max-lag min-replicas-to-write min-slaves-max-lag \
          min-slaves-to-write primaryauth primaryuser repl-ping-replica-period \
-         repl-ping-slave-period repl-timeout replica-priority replica-serve-stale-data replicaof \
-         slave-priority slave-serve-stale-data slaveof tls-replication \
+         repl-ping-slave-period repl-timeout replica-announce-ip replica-announce-port \
+         replica-priority replica-serve-stale-data replicaof slave-announce-ip \
+         slave-announce-port slave-priority slave-serve-stale-data slaveof tls-replication \
          shutdown-timeout"),
     group(Class::OwnSetting, "Pontoon's settings",
         "pontoon-allow-list pontoon-async-lag-ms pontoon-close-subscribers-on-failover \
          pontoon-durability pontoon-functions pontoon-http pontoon-lua-scripting \
          pontoon-reported-version pontoon-search-timeout pontoon-search-timeout-max \
-         pontoon-tls-client-ca pontoon-tls-client-crl pontoon-token-rules \
+         pontoon-sentinel-name pontoon-tls-client-ca pontoon-tls-client-crl pontoon-token-rules \
          pontoon-token-subscriber-grace"),
 
     group(Class::NoEffect, "Pontoon always writes and syncs its files in the same way",
@@ -124,9 +129,9 @@ pub(crate) const GROUPS: &[Group] = &[
         "availability-zone dual-channel-replication-enabled propagation-error-behavior \
          repl-backlog-size repl-backlog-ttl repl-disable-tcp-nodelay repl-diskless-load \
          repl-diskless-sync repl-diskless-sync-delay repl-diskless-sync-max-replicas repl-mptcp \
-         repl-rdb-channel replica-announce-ip replica-announce-port replica-announced \
+         repl-rdb-channel replica-announced \
          replica-full-sync-buffer-limit replica-ignore-disk-write-errors replica-ignore-maxmemory \
-         slave-announce-ip slave-announce-port slave-ignore-maxmemory"),
+         slave-ignore-maxmemory"),
     group(Class::NoEffect, "They apply only to Redis Cluster",
         "cluster-* slot-migration-max-failover-repl-bytes"),
     group(Class::NoEffect, "They tune internals or features that Pontoon lacks",

@@ -17,8 +17,9 @@ use super::history::{History, Verdict};
 use super::network::{self, Network};
 use super::note::Note;
 use super::prober::{Answer, Prober};
-use super::{copies, has_primary, is_empty, recovery};
+use super::{copies, has_primary, is_empty, recovery, witness};
 use crate::alone::journal::Journal;
+use crate::backups::Store;
 use crate::config::Config;
 use crate::directory::{self, Directory, State};
 use crate::load;
@@ -55,6 +56,8 @@ pub(crate) async fn open(
     let note = Note {
         group_id: state.and_then(|state| state.group_id.clone()),
         process: rand::random(),
+        sentinel_port: config.port("pontoon-sentinel-port"),
+        backup_store: Store::of(config)?.map(|store| store.fingerprint),
         ..Note::default()
     };
     let addresses = state.map(|state| state.addresses.clone());
@@ -79,8 +82,21 @@ pub(crate) async fn open(
         tokio::time::sleep(POLL_INTERVAL).await;
     };
 
+    let is_witness = match &contents.state {
+        Some(state) if state.has_joined || state.is_sole_member => state.is_witness,
+        _ => witness::is_this_server(config, &answers).await?,
+    };
+    if let Some(source) = contents.source.as_ref().filter(|_| is_witness) {
+        bail!(
+            "this member is the witness, which holds no data; move {} out of its `dir`, or name \
+             another member in pontoon-witness",
+            source.path.display()
+        );
+    }
+
     let directory = block_in_place(|| {
         let directory = Directory::open(contents.state, contents.source, &taken)?;
+        directory.update(|state| state.is_witness = is_witness)?;
         // A group that has a primary needs no recovery, which would split it.
         let token = config.text("pontoon-recover");
         let has_primary = has_primary(&answers);
@@ -94,10 +110,10 @@ pub(crate) async fn open(
     let state = directory.state();
     {
         let mut note = prober.note.lock();
-        note.group_id = state.group_id;
+        note.group_id.clone_from(&state.group_id);
         note.is_copy = copies::is_copy()?;
     }
-    Ok((directory, Network::start(prober, secret, state.node_id)?))
+    Ok((directory, Network::start(prober, secret, &state)?))
 }
 
 /// The ids of all nodes that the hosts know or have known.

@@ -13,7 +13,7 @@ use pontoon_proto::StatusReply;
 use super::history::Stranger;
 use super::hosts::Host;
 use super::prober::Answer;
-use super::{is_empty, is_primary, lists, recovery, voters};
+use super::{is_empty, is_primary, is_witness, lists, recovery, voters};
 
 /// How long a problem must last before it is logged, and how often it is logged again.
 const WARNING_DELAY: Duration = Duration::from_secs(5);
@@ -54,7 +54,7 @@ impl Problems {
     }
 }
 
-pub(super) fn statuses(answers: &[Answer]) -> impl Iterator<Item = (&Host, &StatusReply)> {
+pub(crate) fn statuses(answers: &[Answer]) -> impl Iterator<Item = (&Host, &StatusReply)> {
     let answers = answers.iter();
     answers.filter_map(|answer| Some((&answer.host, answer.status.as_ref().ok()?)))
 }
@@ -87,6 +87,7 @@ pub(super) fn check_hosts(
     problems: &mut Problems,
     own: &StatusReply,
     answers: &[Answer],
+    witness: Option<&Host>,
 ) -> anyhow::Result<()> {
     for Answer { host, status, .. } in answers {
         if let Err(error) = status {
@@ -101,6 +102,15 @@ pub(super) fn check_hosts(
 
     let own_hosts = statuses(answers).filter(|(_, status)| status.id == own.id);
     let own_hosts: Vec<_> = own_hosts.map(|(host, _)| host).collect();
+    if let [host] = own_hosts[..]
+        && is_witness(own) != (witness == Some(host))
+    {
+        problems.report("role", || {
+            "pontoon-witness does not match the role in which this member has joined. To change \
+             the role, move all files out of its `dir` while the others run, and start it again"
+                .into()
+        });
+    }
     if let [first, second, ..] = own_hosts[..] {
         let text = format!(
             "{first} and {second} answer as the same member, so one `dir` is a copy of the \
@@ -196,6 +206,7 @@ pub(super) fn report_missing_primary(
     let better = better_survivor(own, &present);
     let advice = || match better {
         Some(host) => recovery::referral(host),
+        None if is_witness(own) => recovery::WITNESS_ADVICE.into(),
         None => recovery::advice(own.id, voters(own)),
     };
     // New advice must not wait until the old one is due to be repeated.
@@ -233,12 +244,24 @@ pub(super) fn report_missing_primary(
     }
 }
 
+/// Whether this member is the one from which a group without volumes must continue, because every
+/// host answers, and most of them are empty.
+pub(super) fn is_last_survivor(own: &StatusReply, answers: &[Answer]) -> bool {
+    let is_survivor = |answer: &&Answer| answer.status.as_ref().is_ok_and(|s| !is_empty(s));
+    let survivors: Vec<_> = answers.iter().filter(is_survivor).collect();
+    statuses(answers).count() == answers.len()
+        && statuses(answers).any(|(_, status)| status.id == own.id)
+        && survivors.len() <= voters(own).count() / 2
+        && better_survivor(own, &survivors).is_none()
+}
+
 /// Returns the host with the most complete log, unless that is this one. All of the `present`
 /// voters make the same choice among equal logs.
 fn better_survivor<'a>(own: &StatusReply, present: &[&'a Answer]) -> Option<&'a Host> {
     let ranked = present.iter().filter_map(|answer| {
         let id = answer.status.as_ref().ok()?.id;
-        let rank = (answer.note.as_ref()?.last(), !answer.is_copy(), Reverse(id));
+        let last = answer.note.as_ref()?.last();
+        let rank = (!answer.is_witness(), last, !answer.is_copy(), Reverse(id));
         Some((id, rank, &answer.host))
     });
     let (_, own_rank, _) = ranked.clone().find(|(id, ..)| *id == own.id)?;

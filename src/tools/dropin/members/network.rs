@@ -26,23 +26,32 @@ use pontoon_net::tls::files::Pair;
 use pontoon_net::tls::peer::{Credentials, Files};
 use pontoon_net::transport::{BoxFuture, Dial, Handshake, Protocol, Stream, TlsDial};
 use pontoon_raft::group::Group;
+use pontoon_server::dropin::Process;
+use pontoon_server::{Server, replicaof};
 
 use super::note::Note;
-use super::prober::{NODES_MAX, Prober};
+use super::prober::{Answer, NODES_MAX, Prober};
+use crate::directory::State;
 
 /// All groups have this cluster id, so that a server keeps its id when it gets members. Their CAs
 /// and their random ids keep groups apart.
 pub(crate) const CLUSTER_ID: &str = "server";
-const TLS_DIR: &str = "pontoon/tls";
+pub(crate) const TLS_DIR: &str = "pontoon/tls";
 /// Anybody can get a member's certificate, and try to guess the secret from it.
 const SECRET_LEN_MIN: usize = 32;
+
+/// How many events a note has. It travels in a header, which is limited to 16 KiB.
+const NOTE_EVENTS_MAX: usize = 12;
 
 /// The default of a node's longest election timeout.
 const DIAL_TIMEOUT: Duration = Duration::from_millis(400);
 
 /// The network of one node.
 pub(crate) struct Network {
-    pub(super) prober: Prober,
+    pub prober: Prober,
+    pub is_witness: bool,
+    /// The answers to the last poll, in which the members of other groups count as unreachable.
+    answers: Mutex<Arc<[Answer]>>,
     dial: TlsDial,
     /// Where each node's last connection came from, which finds a node that has moved.
     sources: Mutex<BTreeMap<NodeId, IpAddr>>,
@@ -116,14 +125,16 @@ impl Network {
     pub(super) fn start(
         prober: Prober,
         secret: &str,
-        node_id: NodeId,
+        state: &State,
     ) -> anyhow::Result<Arc<Network>> {
         let dial = TlsDial {
-            credentials: open_credentials(issue_node(secret, node_id)?)?,
+            credentials: open_credentials(issue_node(secret, state.node_id)?)?,
             time: DIAL_TIMEOUT,
         };
         Ok(Arc::new(Network {
             prober,
+            is_witness: state.is_witness,
+            answers: Mutex::default(),
             dial,
             sources: Mutex::default(),
             trusted: Mutex::default(),
@@ -131,11 +142,34 @@ impl Network {
     }
 
     /// Adds this member's note to the status of its node.
-    pub(crate) fn annotate(self: &Arc<Self>, group: &Group) {
+    pub(crate) fn annotate(
+        self: &Arc<Self>,
+        group: &Group,
+        server: &Arc<Server>,
+        process: &Arc<Process>,
+    ) {
         let network = self.clone();
-        let write =
-            move |group: &Group| serde_json::to_string(&network.note(group)).unwrap_or_default();
+        let server = server.clone();
+        let process = process.clone();
+        let write = move |group: &Group| {
+            let mut note = network.note(group);
+            note.is_stopping = server.presence.is_stopping();
+            note.disk_free_bytes = Some(group.log.stats().free);
+            note.source = replicaof::source(&server);
+            note.backups.clone_from(&process.backups.lock());
+            note.events = process.events.newest_first();
+            note.events.truncate(NOTE_EVENTS_MAX);
+            serde_json::to_string(&note).unwrap_or_default()
+        };
         let _ = group.note_writer.set(Box::new(write));
+    }
+
+    pub(crate) fn answers(&self) -> Arc<[Answer]> {
+        self.answers.lock().clone()
+    }
+
+    pub(super) fn publish(&self, answers: Arc<[Answer]>) {
+        *self.answers.lock() = answers;
     }
 
     pub(super) fn note(&self, group: &Group) -> Note {

@@ -4,6 +4,7 @@
 
 use serde::{Deserialize, Serialize};
 
+use pontoon_server::dropin::{BackupStatus, Event};
 use pontoon_wal::{Id, Log};
 
 /// How many of the newest terms a note describes.
@@ -37,6 +38,15 @@ pub(crate) struct Note {
     pub term_ends: Vec<Position>,
     /// The ids that the group's nodes have had.
     pub used_ids: Vec<u64>,
+    pub is_stopping: bool,
+    pub disk_free_bytes: Option<u64>,
+    pub sentinel_port: Option<u16>,
+    /// The host and the port of the Redis server that the group follows.
+    pub source: Option<(String, u16)>,
+    /// A hash of the member's backup store and key.
+    pub backup_store: Option<u64>,
+    pub backups: Option<BackupStatus>,
+    pub events: Vec<Event>,
 }
 
 impl Note {

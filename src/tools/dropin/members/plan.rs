@@ -16,7 +16,7 @@ use pontoon_raft::admin::{self, Service};
 use pontoon_raft::group::Group;
 
 use super::prober::Answer;
-use super::{is_empty, was_used};
+use super::{WITNESS, data_hosts, is_empty, is_witness, was_used};
 
 /// A request to the primary's admin service.
 #[derive(Debug, PartialEq)]
@@ -33,13 +33,14 @@ pub(super) enum Change {
 pub(super) fn next_change(own: &StatusReply, answers: &[Answer]) -> Option<Change> {
     let request_for = |id: u64| {
         let has_id = |answer: &&Answer| answer.status.as_ref().is_ok_and(|s| s.id == id);
-        let host = &answers.iter().find(has_id)?.host;
+        let answer = answers.iter().find(has_id)?;
+        let host = &answer.host;
         Some(AddRequest {
             id,
             peer_addr: host.peer_addr.clone(),
             client_addr: host.client_addr.clone(),
             announced: host.client_addr.clone(),
-            witness: false,
+            witness: answer.is_witness(),
         })
     };
 
@@ -49,22 +50,27 @@ pub(super) fn next_change(own: &StatusReply, answers: &[Answer]) -> Option<Chang
         }
     }
 
+    let data = data_hosts(own, answers);
     let spec = ServiceSpec {
         wanted: DesiredState::On,
-        data: answers.len(),
-        witnesses: 0,
+        data,
+        witnesses: answers.len() - data,
         restore: false,
     };
     let is_member = |id: u64| own.members.iter().any(|member| member.id == id);
     let voters = own.members.iter().filter(|member| member.voter).count();
-    match planner::next(&spec, &service_status(own, answers))? {
+    let status = service_status(own, answers);
+    let has_spare = status.nodes.iter().any(|node| !node.voter && !node.lost);
+    match planner::next(&spec, &status)? {
         Action::Join(id) if is_member(id) => Some(Change::Promote(id)),
         Action::Join(id) => request_for(id).map(Change::AddLearner),
         Action::Replace { old, new } => Some(Change::Replace(old, request_for(new)?)),
         Action::Leave(id) => Some(Change::Remove(id)),
         Action::HandOver(id) => Some(Change::SwitchOver(id)),
-        // The member's host has been taken off the list.
-        Action::AddNode { lost, .. } if voters > answers.len() => lost.map(Change::Remove),
+        // The member's host has been taken off the list, or has returned in the other role.
+        Action::AddNode { lost, .. } if voters > answers.len() || has_spare => {
+            lost.map(Change::Remove)
+        }
         _ => None,
     }
 }
@@ -83,6 +89,7 @@ fn service_status(own: &StatusReply, answers: &[Answer]) -> ServiceStatus {
             id: member.id,
             member: true,
             voter: member.voter,
+            witness: member.role == WITNESS,
             running: answers,
             answers,
             lost: all_answer && !answers,
@@ -94,8 +101,12 @@ fn service_status(own: &StatusReply, answers: &[Answer]) -> ServiceStatus {
     let is_new = |status: &&StatusReply| own.members.iter().all(|member| member.id != status.id);
     let candidates = statuses().filter(|status| is_empty(status)).filter(is_new);
     let candidates = candidates.filter(|status| !was_used(status.id, answers));
-    let candidates = candidates.map(|status| NodeStatus {
+    let mut candidates: Vec<_> = candidates.collect();
+    // The planner looks at the first candidate, and adds a witness only to two data nodes.
+    candidates.sort_by_key(|status| is_witness(status));
+    let candidates = candidates.into_iter().map(|status| NodeStatus {
         id: status.id,
+        witness: is_witness(status),
         running: true,
         answers: true,
         ..NodeStatus::default()
@@ -154,6 +165,7 @@ mod tests {
 
     /// Plans for the primary 1. `members` are the voters on the hosts h0, h1 and h2, or learners if
     /// negative. `found` are the nodes that answer there: 0 for none, and empty ones from 10 on.
+    /// The empty node 20 is a witness.
     fn plan(members: &[i64], found: &[u64]) -> String {
         let member = |(at, id): (usize, &i64)| Member {
             id: id.unsigned_abs(),
@@ -175,6 +187,7 @@ mod tests {
                 0 => Err(anyhow::anyhow!("unreachable")),
                 id @ 10.. => Ok(StatusReply {
                     id,
+                    role: if id == 20 { WITNESS } else { "standby" }.into(),
                     ..StatusReply::default()
                 }),
                 id => Ok(StatusReply { id, ..own.clone() }),
@@ -204,6 +217,12 @@ mod tests {
         assert_eq!(plan(&[1, 2, 3], &[1, 2, 0]), "None");
         assert_eq!(plan(&[1, 2, 3], &[1, 2, 12]), "replace 3 with 12");
         assert_eq!(plan(&[1, 2, 3], &[1, 2, 7]), "None");
+    }
+
+    #[test]
+    fn a_witness_joins_after_the_second_server() {
+        assert_eq!(plan(&[1], &[1, 20, 11]), "add 11");
+        assert_eq!(plan(&[1, 2], &[1, 2, 20]), "add 20");
     }
 
     #[test]

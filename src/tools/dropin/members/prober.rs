@@ -5,7 +5,7 @@
 //!
 //! Invariant: one process counts as the answer of at most one host.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -26,6 +26,7 @@ use super::is_empty;
 use super::note::Note;
 
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a start waits for a name that has never been resolved. The C library needs ten seconds
 /// to give up on one name server.
 const FIRST_LOOKUP_TIMEOUT: Duration = Duration::from_secs(12);
@@ -42,12 +43,16 @@ pub(crate) struct Answer {
 }
 
 impl Answer {
-    pub(super) fn is_copy(&self) -> bool {
+    pub(crate) fn is_copy(&self) -> bool {
         self.note.as_ref().is_some_and(|note| note.is_copy)
     }
 
     pub(super) fn group_id(&self) -> Option<&str> {
         self.note.as_ref()?.group_id.as_deref()
+    }
+
+    pub(crate) fn is_witness(&self) -> bool {
+        self.status.as_ref().is_ok_and(super::is_witness)
     }
 
     fn is_same_process(&self, other: &Answer) -> bool {
@@ -84,6 +89,8 @@ struct Book {
     nodes: BTreeMap<NodeId, SocketAddr>,
     /// The hosts whose names lead to another group.
     strangers: BTreeMap<Host, SocketAddr>,
+    /// The last [`NODES_MAX`] processes that have answered for this group.
+    processes: VecDeque<u64>,
 }
 
 pub(crate) struct Prober {
@@ -117,7 +124,7 @@ impl Prober {
     }
 
     /// Where a node last answered, and whether it still does.
-    pub(super) fn address_of(&self, id: NodeId) -> Option<(SocketAddr, bool)> {
+    pub(crate) fn address_of(&self, id: NodeId) -> Option<(SocketAddr, bool)> {
         let book = self.book.lock();
         let address = *book.nodes.get(&id)?;
         Some((address, book.clients.values().any(|(at, _)| *at == address)))
@@ -129,6 +136,20 @@ impl Prober {
         let mut nodes = book.nodes.iter();
         nodes.any(|(other, at)| *other != id && *at == address)
             && book.clients.values().any(|(at, _)| *at == address)
+    }
+
+    /// Whether a member of this group, which may have exited since, has been this process.
+    pub(crate) fn knows_process(&self, process: u64) -> bool {
+        self.note.lock().process == process || self.book.lock().processes.contains(&process)
+    }
+
+    /// Connects to a node where it last answered.
+    pub(crate) async fn connect(&self, id: NodeId) -> anyhow::Result<grpc::Client> {
+        let (address, _) = self
+            .address_of(id)
+            .context("the member has not answered yet")?;
+        let address = address.to_string();
+        Ok(grpc::connect(&self.credentials, &address, Some(id), CONNECT_TIMEOUT).await?)
     }
 
     /// Whether a node of another group answers at this address.
@@ -145,7 +166,7 @@ impl Prober {
     }
 
     /// Asks all hosts at once, including this one.
-    pub(super) async fn probe(&self, hosts: &[Host]) -> Vec<Answer> {
+    pub(crate) async fn probe(&self, hosts: &[Host]) -> Vec<Answer> {
         {
             let mut book = self.book.lock();
             book.clients.retain(|host, _| hosts.contains(host));
@@ -237,6 +258,14 @@ impl Prober {
             return;
         }
 
+        if let Some(note) = reply
+            .note
+            .as_ref()
+            .filter(|n| !book.processes.contains(&n.process))
+        {
+            book.processes.push_front(note.process);
+            book.processes.truncate(NODES_MAX);
+        }
         book.strangers.remove(host);
         book.hosts.insert(host.peer_addr.clone(), address);
         if book.nodes.len() >= NODES_MAX {

@@ -1,13 +1,20 @@
 //! `pontoon-recover`: makes the survivor of a group that has lost its majority the only voter.
 //!
-//! The survivor may lack acknowledged writes, so only an operator can decide this. The directive's
-//! token names one node in one membership, and has no effect anywhere else.
+//! The survivor may lack acknowledged writes, so only an operator can decide this, or can allow it
+//! in advance with `pontoon-ephemeral`. The directive's token names one node in one membership, and
+//! has no effect anywhere else.
 //!
 //! Invariant: the recovered node has a new id, so the former members cannot reach it.
 
+use std::convert::Infallible;
+use std::fs::File;
+use std::io::{self, Seek, Write};
+use std::os::unix::process::CommandExt;
 use std::path::Path;
+use std::process::Command;
 
 use anyhow::Context;
+use rustix::fs::{MemfdFlags, memfd_create};
 use xxhash_rust::xxh3::xxh3_64;
 
 use pontoon_raft::force_recover::Survivor;
@@ -18,7 +25,47 @@ use super::network::CLUSTER_ID;
 use crate::directory::{self, Directory};
 use crate::sizing::SEGMENT_BYTES;
 
-fn token(node_id: u64, voters: impl IntoIterator<Item = u64>) -> String {
+pub(super) const WITNESS_ADVICE: &str = "If the other members' data is gone for good, move all \
+    files out of this witness's `dir` too, and start it again. The group then restores its newest \
+    backup, or starts empty if it has none";
+
+/// The error with which a member asks to be started again in the same process.
+#[derive(Debug, thiserror::Error)]
+#[error("this member must be started again{}", self.advice())]
+pub(crate) struct Restart {
+    /// The value of `pontoon-recover` for the next start.
+    pub token: Option<String>,
+}
+
+impl Restart {
+    /// Replaces this process with one that has its arguments, and `input` as its standard input.
+    pub(crate) fn execute(&self, dir: &Path, input: &str) -> io::Result<Infallible> {
+        // The input may have a password, which must stay off the disk.
+        let mut stdin = File::from(memfd_create("input", MemfdFlags::CLOEXEC)?);
+        stdin.write_all(input.as_bytes())?;
+        stdin.rewind()?;
+
+        let mut words = std::env::args_os();
+        let mut command = Command::new("/proc/self/exe");
+        command.arg0(words.next().unwrap_or_default());
+        // The argument `-` must stay the first or the last.
+        let mut words: Vec<_> = words.collect();
+        let dash = words.pop_if(|last| last == "-");
+        let token = self.token.iter();
+        let recover = token.flat_map(|token| ["--pontoon-recover", token]);
+        command.args(words).args(recover).args(dash);
+        Err(command.current_dir(dir).stdin(stdin).exec())
+    }
+
+    fn advice(&self) -> String {
+        let token = self.token.iter();
+        token
+            .map(|token| format!(" with `pontoon-recover {token}`"))
+            .collect()
+    }
+}
+
+pub(super) fn token(node_id: u64, voters: impl IntoIterator<Item = u64>) -> String {
     let voters: Vec<u64> = voters.into_iter().collect();
     let hash = xxh3_64(format!("{node_id} {voters:?}").as_bytes());
     format!("{:08x}", hash as u32)

@@ -21,12 +21,13 @@ use super::MEMBER_INTERVAL;
 use super::exchange::{self, ANSWER_TIMEOUT, AclCommand, Answer, Member, Message, Report};
 use super::saved::Saved;
 use super::values::{self, Changes, DEFAULT_USER, Taken, Values};
+use crate::backups;
 use crate::directory::EarlierServer;
 use crate::redis_files::RedisFiles;
 use crate::save;
 
 /// The entry among the settings that holds the [`Taken`] record.
-pub(super) const TAKEN_ENTRY: &str = "configuration-taken";
+pub(crate) const TAKEN_ENTRY: &str = "configuration-taken";
 /// How long a new primary waits for the files of members that could complete a majority, before it
 /// lets starting members open.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(1);
@@ -256,7 +257,9 @@ impl Agreement {
         let size = *self.size.borrow();
         let stored = dropin::stored_stamp(&core);
         // A new group opens only when it is complete, and so can survive the loss of a member.
-        if stored.is_none() && voters.len() < size {
+        if stored.is_none()
+            && (voters.len() < size || backups::delays_opening(&core, &member.config))
+        {
             self.term.1 = Instant::now();
             return Ok(true);
         }

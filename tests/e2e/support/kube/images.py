@@ -119,7 +119,8 @@ def save_server(path, binary, tags):
     layer.add_program("/usr/local/bin/pontoon", stripped)
     layer.links["/usr/local/bin/redis-server"] = "pontoon"
     layer.files[f"/usr/local/bin/{ENTRYPOINT.name}"] = ENTRYPOINT
-    for program in ("redis-cli", "sh", "od", "sed", "tr"):
+    layer.files[str(ROOT_CERTIFICATES)] = ROOT_CERTIFICATES
+    for program in ("redis-cli", "sh", "bash", "od", "sed", "tr"):
         layer.add_program(f"/usr/local/bin/{program}", shutil.which(program))
     names = [f"{SERVER}:{tag}" for tag in tags]
     layer.save(path, names, Entrypoint=[ENTRYPOINT.name], Cmd=["redis-server"])

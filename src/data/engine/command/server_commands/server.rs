@@ -23,7 +23,7 @@ pub(super) const COMMANDS: &[Command] = &[
     },
     command! {
         name: "failover",
-        summary: "Not supported: use pontoon admin switchover.",
+        summary: "Moves the primary of `pontoon server`. For a service, use pontoon admin switchover.",
         arguments: "[TO (host port [FORCE])] [ABORT] [TIMEOUT milliseconds]",
         arity: -1,
         group: Server,

@@ -14,13 +14,15 @@ pub(super) fn fields(exec: &Exec<'_>, text: &mut String) {
     let settings = &exec.core.settings;
     let lease = Lease::read(core);
     let pause_ms = settings.paused_until.saturating_sub(core.now_ms());
+    let is_restoring = crate::replicaof::restore::order(core).is_some();
     let modes = [
         ("import", lease.is_active(core)),
         (
             "expiry-suspended",
             core.ks.is_expiry_suspended(core.now_ms()),
         ),
-        ("replicaof", settings.follows),
+        ("replicaof", settings.follows && !is_restoring),
+        ("restore", is_restoring),
         ("standby-region", pontoon_engine::region::is_standby(core)),
         ("client-pause", pause_ms > 0),
         ("active-expire-off", !settings.active_expire),
@@ -41,6 +43,9 @@ pub(super) fn fields(exec: &Exec<'_>, text: &mut String) {
     field(text, "source_error", error);
 
     for (name, value) in crate::region::info_fields(core) {
+        field(text, name, value);
+    }
+    for (name, value) in crate::dropin::info_fields(exec.server) {
         field(text, name, value);
     }
 }

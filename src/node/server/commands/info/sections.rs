@@ -465,7 +465,7 @@ pub(super) fn replication(exec: &Exec<'_>, text: &mut String) {
             field(text, &format!("slave{i}"), line);
         }
         for (i, replica) in replicas.iter().enumerate() {
-            let (ip, _) = split(&replica.addr);
+            let ip = &replica.host;
             let line = format!("ip={ip},{replica}");
             field(text, &format!("slave{}", standbys.len() + i), line);
         }

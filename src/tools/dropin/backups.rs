@@ -1,0 +1,364 @@
+//! A group's backups: its primary hosts the shared controller, and reads from a standby if it can.
+//!
+//! `store` lists the timelines, `claim` finds the one that the group may write, `platform` records
+//! what the controller's jobs have done, and `restore` replaces the group's data.
+//!
+//! Invariant: the archive is the only record of the backups, so a new primary needs nothing from
+//! the last one.
+
+mod claim;
+mod platform;
+mod restore;
+mod store;
+
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, anyhow};
+use parking_lot::Mutex;
+use tokio::runtime::{self, Runtime};
+use tokio::sync::mpsc;
+use tokio::time::{sleep, timeout};
+
+use pontoon_backup::schedule::{Base, overdue_full_backup};
+use pontoon_backup::{self as backup, Repository, now_ms};
+use pontoon_common::background;
+use pontoon_reconciler::backups::{self as controller, Controller, Failure, Job, Record, Spec};
+use pontoon_server::Server;
+use pontoon_server::dropin::{self, BackupStatus, Operation, Process, Request};
+
+pub(crate) use self::restore::delays_opening;
+pub(crate) use self::store::Store;
+use crate::members::checks::statuses;
+use crate::members::network::Network;
+
+const PASS_INTERVAL: Duration = Duration::from_secs(1);
+/// How long a stopping member may take to archive the log. Docker allows a stop only ten seconds.
+const LAST_ARCHIVE_TIMEOUT: Duration = Duration::from_secs(3);
+/// How many of the operator's requests can wait.
+const REQUESTS_MAX: usize = 16;
+/// The entry among the settings that names the store in which the group has had a backup.
+const STORE_ENTRY: &str = "backup-store";
+
+/// A member's part in its group's backups.
+pub(crate) struct Backups {
+    store: Store,
+    server: Arc<Server>,
+    process: Arc<Process>,
+    network: Arc<Network>,
+    requests: mpsc::Sender<(Operation, Request)>,
+    /// Whether `State::timeline` has been checked since this member became the primary.
+    is_claimed: tokio::sync::Mutex<bool>,
+    /// Held while the timeline is changed.
+    writing: Arc<tokio::sync::Mutex<()>>,
+    state: Mutex<State>,
+}
+
+#[derive(Default)]
+struct State {
+    /// The timeline that this member writes, or wrote when it last was the primary.
+    timeline: Option<Arc<Repository>>,
+    /// The number of the newest manifest that the timeline is known to have.
+    seen: u64,
+    record: Record,
+    claimed_ms: u64,
+    claim_error: Option<String>,
+    job_error: Option<String>,
+    restore_error: Option<String>,
+    /// Whether a backup on request has succeeded, so that the failures before it are over.
+    has_recovered: bool,
+    /// The step of the running restore, and the archive that it reads.
+    restore_step: Option<(&'static str, Option<Arc<Repository>>)>,
+}
+
+/// Describes an error without the store's response, which may quote credentials.
+fn describe(error: &anyhow::Error) -> String {
+    let mut causes = Vec::new();
+    for cause in error.chain() {
+        if let Some(error) = cause.downcast_ref::<backup::Error>() {
+            causes.push(error.redacted());
+            break;
+        }
+        causes.push(cause.to_string());
+    }
+    causes.join(": ")
+}
+
+fn failure(error: anyhow::Error) -> Failure {
+    match error.downcast_ref() {
+        Some(backup::Error::Node(_)) => Failure::Transient(describe(&error)),
+        Some(cause) if cause.is_conflict() => Failure::Transient(describe(&error)),
+        _ => Failure::Lasting(describe(&error)),
+    }
+}
+
+/// Shuts its runtime down without waiting, as is required on another runtime.
+struct JobRuntime(Option<Runtime>);
+
+impl Drop for JobRuntime {
+    fn drop(&mut self) {
+        if let Some(runtime) = self.0.take() {
+            runtime.shutdown_background();
+        }
+    }
+}
+
+impl Backups {
+    /// Returns the backups, and the task that runs them. That fails if a new group must not start.
+    pub(crate) fn new(
+        store: Store,
+        server: Arc<Server>,
+        process: Arc<Process>,
+        network: Arc<Network>,
+    ) -> (
+        Arc<Backups>,
+        impl Future<Output = anyhow::Result<Infallible>>,
+    ) {
+        *process.backups.lock() = Some(BackupStatus::default());
+        let (sender, requests) = mpsc::channel(REQUESTS_MAX);
+        let backups = Arc::new(Backups {
+            store,
+            server,
+            process,
+            network,
+            requests: sender,
+            is_claimed: false.into(),
+            writing: Arc::default(),
+            state: Mutex::default(),
+        });
+        (backups.clone(), backups.run(requests))
+    }
+
+    /// Queues an operator's request, which gets its reply when it is complete.
+    pub(crate) fn request(&self, operation: Operation, request: Request) {
+        if let Err(refused) = self.requests.try_send((operation, request)) {
+            let (_, request) = refused.into_inner();
+            request.reply(Err(anyhow!("too many backups and restores are waiting")));
+        }
+    }
+
+    async fn run(
+        self: Arc<Self>,
+        requests: mpsc::Receiver<(Operation, Request)>,
+    ) -> anyhow::Result<Infallible> {
+        // The jobs compress, encrypt and verify all data, and must yield to the clients.
+        let runtime = runtime::Builder::new_multi_thread()
+            .worker_threads(1)
+            .thread_name("backup")
+            .on_thread_start(|| background::lower_priority(background::NICENESS))
+            .enable_all()
+            .build()?;
+        let jobs = runtime.handle().clone();
+        let _runtime = JobRuntime(Some(runtime));
+
+        let lead_while_primary = async {
+            let mut role = self.server.engine.watch_role();
+            loop {
+                role.wait_for(|is_primary| *is_primary).await?;
+                tokio::select! {
+                    never = self.keep_claim() => match never {},
+                    never = self.schedule(&jobs) => match never {},
+                    changed = role.changed() => changed?,
+                }
+                *self.is_claimed.lock().await = false;
+            }
+        };
+        tokio::select! {
+            result = lead_while_primary => result,
+            result = self.serve(requests, &jobs) => result,
+        }
+    }
+
+    /// Carries out the operator's requests, and the restores that the group has not finished.
+    async fn serve(
+        self: &Arc<Self>,
+        mut requests: mpsc::Receiver<(Operation, Request)>,
+        jobs: &runtime::Handle,
+    ) -> anyhow::Result<Infallible> {
+        restore::remove_leftovers()?;
+        let mut role = self.server.engine.watch_role();
+        loop {
+            let delay = self.restore_if_needed().await?;
+            let (operation, request) = tokio::select! {
+                Some(next) = requests.recv() => next,
+                Ok(()) = role.changed() => continue,
+                () = sleep(delay) => continue,
+            };
+
+            let result = match operation {
+                _ if !self.server.engine.leading() => {
+                    Err(anyhow!("this member is not the primary"))
+                }
+                Operation::Restore { id, time_ms } => self.restore_to(id, time_ms).await,
+                Operation::Backup {
+                    is_full,
+                    takes_over,
+                } => {
+                    let job = jobs.spawn(self.clone().back_up_now(is_full, takes_over));
+                    job.await?.map(|()| 0)
+                }
+            };
+            if self.server.engine.leading() {
+                self.report();
+            }
+            request.reply_with(result.map_err(|error| anyhow!(describe(&error))));
+        }
+    }
+
+    async fn back_up_now(self: Arc<Self>, is_full: bool, takes_over: bool) -> anyhow::Result<()> {
+        if takes_over {
+            let _writing = self.writing.lock().await;
+            self.claim(true).await?;
+        }
+        self.back_up(if is_full { Base::Now } else { Base::No })
+            .await?;
+        self.state.lock().has_recovered |= is_full;
+        Ok(())
+    }
+
+    async fn back_up(&self, base: Base) -> anyhow::Result<()> {
+        let _writing = self.writing.lock().await;
+        let repository = self.claim(false).await?;
+        let seen = self.state.lock().seen;
+        let job = backup::job::Job {
+            repository: &repository,
+            seen,
+            base,
+        };
+        job.run(&mut &*self, None).await.map(drop)
+    }
+
+    /// Archives the last writes of a member that has been the primary, in case that all members
+    /// are stopping.
+    pub(crate) async fn archive_before_exit(&self) {
+        let timeline = {
+            let state = self.state.lock();
+            state.record.last.and(state.timeline.clone())
+        };
+        let Some(repository) = timeline else {
+            return;
+        };
+        let archive = async {
+            let own = [self.own_node().await?];
+            loop {
+                match backup::archive(&repository, &own).await {
+                    // The next primary has added a file meanwhile.
+                    Err(error) if error.is_conflict() => {}
+                    archived => return anyhow::Ok(archived.map(drop)?),
+                }
+            }
+        };
+        let archived = timeout(LAST_ARCHIVE_TIMEOUT, archive).await;
+        if let Err(error) = archived.context("the store is too slow").flatten() {
+            tracing::warn!("the last writes are not archived yet: {}", describe(&error));
+        }
+    }
+
+    async fn own_node(&self) -> anyhow::Result<backup::Client> {
+        let id = self.server.view.borrow().node_id;
+        self.network.prober.connect(id).await
+    }
+
+    fn group_id(&self) -> Option<String> {
+        self.network.prober.note.lock().group_id.clone()
+    }
+
+    /// Whether the group has been open to clients, and this member has polled it.
+    async fn has_opened(&self) -> bool {
+        let stamp = dropin::stored_stamp(&*self.server.engine.locked().await);
+        stamp.is_some() && self.group_id().is_some() && !self.network.answers().is_empty()
+    }
+
+    /// Starts the jobs that the controller finds due, and publishes the state of the backups.
+    async fn schedule(self: &Arc<Self>, jobs: &runtime::Handle) -> Infallible {
+        let mut controller = Controller::default();
+        loop {
+            for text in controller.collect(Instant::now()) {
+                self.process.events.warn(&text);
+            }
+            let is_claimed = self
+                .is_claimed
+                .try_lock()
+                .is_ok_and(|is_claimed| *is_claimed);
+            let may_start = is_claimed && self.has_opened().await;
+            let answers = self.network.answers();
+            let spec = Spec {
+                archive_due: statuses(&answers).any(|(_, status)| status.archive_due),
+                segment_due: statuses(&answers).any(|(_, status)| status.segment_due),
+                may_back_up: may_start,
+                may_verify: may_start,
+                may_prune: may_start,
+                ..Spec::default()
+            };
+
+            let record = {
+                let mut state = self.state.lock();
+                if !controller.backup.is_running() && std::mem::take(&mut state.has_recovered) {
+                    controller.backup = Default::default();
+                }
+                state.record.clone()
+            };
+            for job in controller.due(&spec, &record, Instant::now(), now_ms()) {
+                let backups = self.clone();
+                let work = async move {
+                    let result = match job {
+                        Job::Backup(base) => backups.back_up(base).await,
+                        Job::Verify => controller::verify(&*backups).await,
+                        Job::Prune => controller::prune(&*backups).await,
+                    };
+                    result.map_err(failure)
+                };
+                let _context = jobs.enter();
+                controller.start(job, work, || ());
+            }
+
+            let failure = controller
+                .backup
+                .failure()
+                .or(controller.verification.failure());
+            self.state.lock().job_error = failure.map(Into::into);
+            self.report();
+            sleep(PASS_INTERVAL).await;
+        }
+    }
+
+    /// Publishes the state of the backups. The times of the last primary stay until this one has
+    /// read the archive.
+    fn report(&self) {
+        let state = self.state.lock();
+        let mut published = self.process.backups.lock();
+        let status = published.get_or_insert_default();
+
+        let since_ms = state.record.verified_ms.max(state.claimed_ms);
+        let overdue = overdue_full_backup(since_ms, now_ms()).filter(|_| since_ms > 0);
+        let restore_error = state.restore_error.as_ref();
+        let restore_error = restore_error.filter(|_| self.process.is_restoring.load(Relaxed));
+        let errors = [&state.claim_error, &state.job_error, &overdue]
+            .into_iter()
+            .flatten();
+        status.error = restore_error
+            .into_iter()
+            .chain(errors)
+            .next()
+            .map(|e| dropin::shortened(e));
+
+        if state.timeline.is_some() {
+            let last = state.record.last;
+            status.full_ms = last.map_or(0, |last| last.base_ms);
+            status.archived_ms = last.map_or(0, |last| last.archived_ms);
+            status.verified_ms = state.record.verified_ms;
+        }
+
+        let writing = self.writing.try_lock().is_err();
+        let writing = writing.then(|| ("backing up", state.timeline.clone()));
+        status.progress = match state.restore_step.clone().or(writing) {
+            Some((step, repository)) => match repository.map(|r| r.progress()) {
+                Some(progress) if !progress.is_empty() => format!("{step}: {progress}"),
+                _ => step.into(),
+            },
+            None => String::new(),
+        };
+    }
+}
