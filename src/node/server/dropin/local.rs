@@ -103,9 +103,12 @@ pub(crate) fn announced_address(server: &Server, uses_tls: bool) -> (String, u16
     let Some(process) = process_of(server) else {
         return (String::new(), server.options.port);
     };
-    let setting = |name: &str| match process.is_alone {
-        true => server.engine.lock().settings.shown.get(name).cloned(),
-        false => process.local.settings.get(name).cloned(),
+    let setting = |name: &str| {
+        if process.is_alone {
+            server.engine.lock().settings.shown.get(name).cloned()
+        } else {
+            process.local.settings.get(name).cloned()
+        }
     };
     let tls_port = process.parameters.get("tls-port").filter(|_| uses_tls);
     let ports = [setting("replica-announce-port"), tls_port.cloned()];
