@@ -1,9 +1,9 @@
 //! Makes the servers on a list of hosts one Raft group.
 //!
 //! Each server polls all hosts (`prober`). A group starts as one node, which is the one that has
-//! data or, if all are empty, the first on the list that is no `witness`. Its primary adds the empty nodes (`plan`).
-//! `arrival` decides what becomes of a starting member's data, `copies` restrains a restored
-//! member, and `checks` finds an operator's mistakes.
+//! data or, if all are empty, the first on the list that is not the `witness`. Its primary adds the
+//! empty nodes (`plan`). `arrival` decides what becomes of a starting member's data, `copies`
+//! restrains a restored member, and `checks` finds an operator's mistakes.
 //!
 //! Invariants: an empty node never votes before a primary has added it under its new id. It starts
 //! a group only if every host answers that it is empty. Two histories are never merged.

@@ -84,7 +84,7 @@ pub(super) async fn restore(
             Err(error) => error,
         };
         let next = cluster.leader().await.with_context(|| {
-            format!("{error:#}. If the restore has begun, the next primary finishes it")
+            format!("{error:#}. If the restore has started, the next primary finishes it")
         })?;
         failovers += 1;
         if next.status.term == primary.status.term || failovers > FAILOVERS_MAX {

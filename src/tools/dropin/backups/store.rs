@@ -1,7 +1,7 @@
 //! The backup store of a group, which has one ordinary archive for each timeline.
 //!
 //! A timeline is named `group-NUMBER-ID` after its place in the order and the group that writes it.
-//! A new one starts whenever the log starts anew or forks: in a new group, and after a recovery.
+//! A new one starts whenever the log restarts or forks: in a new group, and after a recovery.
 //! Its object `heartbeat` shows that the writer still runs.
 //!
 //! Invariants: a group writes only its own timeline, and only while that is the last. No timeline
