@@ -26,7 +26,7 @@ pub fn is_server_dir(dir: &Path) -> bool {
     let root = dir.join(ROOT);
     let has = |name| root.join(name).try_exists();
     // Other users cannot look into the directory, and should hear that.
-    has("lock").unwrap_or(true) || has("dump.rdb.lock").is_ok_and(|exists| exists)
+    root.is_dir() && (has("lock").unwrap_or(true) || has("dump.rdb.lock").unwrap_or(true))
 }
 
 /// The admin credentials of the member in `dir`, and the peer addresses of its group.
@@ -63,4 +63,22 @@ pub fn open(dir: &Path) -> anyhow::Result<(Arc<Credentials>, Vec<String>)> {
     };
     let addresses = state.addresses.into_keys().collect();
     Ok((Credentials::open(CLUSTER_ID, files)?, addresses))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_directory_of_the_binary_is_not_that_of_a_server() {
+        let dir = tempfile::tempdir().unwrap();
+        let root = dir.path().join(ROOT);
+        std::fs::write(&root, "").unwrap();
+        assert!(!is_server_dir(dir.path()));
+
+        std::fs::remove_file(&root).unwrap();
+        std::fs::create_dir(&root).unwrap();
+        std::fs::write(root.join("lock"), "").unwrap();
+        assert!(is_server_dir(dir.path()));
+    }
 }
