@@ -95,6 +95,14 @@ def no_public_root_certificates():
         yield
 
 
+@pytest.fixture(scope="session", autouse=True)
+def empty_state_directory(tmp_path_factory):
+    """The binary remembers archives by their paths, and temporary paths recur in later runs."""
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setenv("XDG_STATE_HOME", str(tmp_path_factory.mktemp("state")))
+        yield
+
+
 @pytest.fixture(scope="module", autouse=True)
 def processes_end_with_the_module():
     """Tests in a module may share a cluster, but nothing outlives the last of them."""
