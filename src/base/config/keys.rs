@@ -143,14 +143,12 @@ keys! {
 
     /// The interval between the primary's heartbeats, in milliseconds.
     heartbeat_ms: u64, Number, 100, "";
-    /// The minimum time that a node waits after the primary's lease has expired before it starts an
-    /// election, in milliseconds. The lease lasts election_timeout_max_ms, so an unreachable
-    /// primary is replaced after about the sum of the two. There is no wait if its process is known
-    /// to have exited.
+    /// The minimum time that a node waits before it starts an election, in milliseconds, after the
+    /// primary has been unreachable for election_timeout_max_ms. If the primary's process has
+    /// exited, the node waits only for its lease. A value above 300 lengthens the lease too.
     election_timeout_min_ms: u64, Number, 300, "";
-    /// The maximum of that wait, and the length of the primary's lease, in milliseconds. Use the
-    /// same value on every node. To change it, restart the nodes one at a time while all are
-    /// healthy.
+    /// The maximum of that wait, and the time before it starts, in milliseconds. Use the same value
+    /// on every node. To change it, restart the nodes one at a time while all are healthy.
     election_timeout_max_ms: u64, Number, 400, "";
 
     /// The number of threads that serve connections. 0 = half the number of cores, up to 16. A

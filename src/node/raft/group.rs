@@ -18,6 +18,7 @@ use std::time::{Duration, Instant};
 
 use openraft::error::RaftError;
 use openraft::rt::{Instant as _, WatchReceiver as _};
+use openraft::storage::RaftLogReader as _;
 use openraft::{ChangeMembers, Raft, ServerState, SnapshotPolicy};
 use tokio::sync::Notify;
 
@@ -173,7 +174,7 @@ impl Group {
         let clock = options.clock.clone();
         let min = options.election_timeout_min;
         let max = options.election_timeout_max;
-        let lease = Lease::new(options.id, min, max, clock.clone());
+        let lease = Lease::new(options.id, options.heartbeat, min, max, clock.clone());
 
         let config = openraft::Config {
             cluster_name: options.cluster_id.clone(),
@@ -201,7 +202,12 @@ impl Group {
         let restarted = log.vote().is_some();
         let empty = !restarted && log.last().is_none();
         let direct = state_machine.direct.clone();
-        let storage = LogStorage::with_placeholders(log.clone(), direct.clone());
+        let mut storage = LogStorage::with_placeholders(log.clone(), direct.clone());
+        // Raft's own copy of a former leader's vote is no longer committed.
+        let has_led_last = storage
+            .read_vote()
+            .await?
+            .is_some_and(|vote| vote.committed && vote.leader_id.voted_for == options.id);
         state_machine.resolver = Some(Resolver::new(storage.clone()));
         let factory = Factory::new(options.id, options.witness, peers.clone(), lease.clone());
         let raft = Raft::new(options.id, config, factory.clone(), storage, state_machine).await?;
@@ -209,7 +215,7 @@ impl Group {
         // Read Raft's state directly. Its metrics are still empty at this point, and could make a
         // restarted voter skip the wait before it votes.
         let id = options.id;
-        let (alone, was_leader) = raft
+        let (alone, has_own_vote) = raft
             .with_raft_state(move |state| {
                 // Check that the only voter is this node. A learner also sees a single voter, but
                 // may have been promoted without knowing it yet.
@@ -220,9 +226,9 @@ impl Group {
 
         let gate = if empty {
             VoteGate::unadmitted(clock.clone())
-        } else if restarted && !alone {
+        } else if restarted && !alone && !has_led_last {
             // A restarted node must wait before voting even if its log lists no voters: it may have
-            // granted a lease by answering a heartbeat before any entry arrived.
+            // made a promise by answering a heartbeat before any entry arrived.
             VoteGate::closed_for(clock.clone(), options.election_timeout_max)
         } else {
             VoteGate::open(clock.clone())
@@ -278,13 +284,18 @@ impl Group {
         }
         tokio::spawn(group.clone().follow_clocks());
         tokio::spawn(group.clone().resolve_members());
+        tokio::spawn(group.clone().replace_lost_leaders());
         if let Some(watchdog) = group.watchdog.clone() {
             tokio::spawn(group.clone().watch_leader(watchdog));
             tokio::spawn(group.clone().purge_witness());
             return Ok(group);
         }
 
-        tokio::spawn(group.clone().enable_elections(alone, was_leader));
+        tokio::spawn(
+            group
+                .clone()
+                .enable_elections(alone, has_own_vote, has_led_last),
+        );
         tokio::spawn(group.clone().follow_raft_role());
         tokio::spawn(group.clone().report_direct_commits());
         tokio::spawn(group.clone().tick());
@@ -315,13 +326,19 @@ impl Group {
     /// Allows elections once any lease that this node granted before its restart has expired. A
     /// former leader lets the other nodes campaign first, because they are already warmed up and it
     /// may crash again.
-    async fn enable_elections(self: Arc<Self>, alone: bool, was_leader: bool) {
+    async fn enable_elections(
+        self: Arc<Self>,
+        alone: bool,
+        has_own_vote: bool,
+        has_led_last: bool,
+    ) {
         self.gate.opened().await;
-        tokio::spawn(self.clone().replace_lost_leaders());
-        if was_leader && !alone {
+        if has_own_vote && !alone {
             // Wait until the other nodes have campaigned, which they do one election timeout after
-            // the lease expires.
-            tokio::time::sleep(self.options.election_timeout_max * 2).await;
+            // their vote leases expire. If this node has led last, its gate has not waited for
+            // that.
+            let timeouts = 2 + u32::from(has_led_last);
+            tokio::time::sleep(self.options.election_timeout_max * timeouts).await;
         }
         self.allow_elections_if_loaded();
         if alone {
@@ -362,6 +379,8 @@ impl Group {
         let mut opened_term = 0;
         // The last term in which this node asked the voters for the cluster time.
         let mut timed_term = 0;
+        // The last term in which this node waited for the followers' first replies.
+        let mut awaited_term = 0;
         // Poll the members' cluster versions before opening an epoch only if this node is the first
         // leader that it sees. After a failover, the poll would wait for the failed node and could
         // not raise the version.
@@ -390,6 +409,13 @@ impl Group {
                 }
                 // The leader may have changed meanwhile, so check again.
                 self.reopen.notify_one();
+            } else if leads && awaited_term != term && membership.voter_ids().nth(1).is_some() {
+                // Raft rejects the entry that opens an epoch until a majority has answered, and a
+                // retry would take longer than that.
+                awaited_term = term;
+                let wait = self.raft.wait(Some(self.options.heartbeat));
+                let _ = wait.leader_with_quorum_acked(None, "a new term").await;
+                continue;
             } else if leads {
                 self.lease.begin(term, &membership);
                 let must_poll;

@@ -2,24 +2,26 @@
 //! the leader.
 //!
 //! **Why it is sound.** A read at the leader is linearizable if no other leader can have committed
-//! anything by then. The argument refers to openraft 0.10.2:
+//! anything by then. `docs/internals/design-cluster.md` has the proof. These are the rules on which
+//! it rests, for openraft 0.10.2:
 //!
 //! 1. A follower that processes an AppendEntries with the leader's committed vote calls
 //!    `Leased::touch(now)` on its vote (`VoteHandler::update_vote`, called first by
 //!    `Engine::append_entries`, also for heartbeats). `now` is the follower's monotonic clock *at
-//!    processing*, which is after the leader sent the message. The follower's lease lasts for its
-//!    `election_timeout_max`.
-//! 2. Until that lease expires, the follower starts no election (`Engine::pre_elect` returns, and
-//!    its timer waits for the lease plus an election timeout) and grants no pre-vote.
+//!    processing*, which is after the leader sent the message. This vote lease lasts for the
+//!    follower's `election_timeout_max`. The follower also makes a [`Promise`], which is no longer.
+//! 2. Until the vote lease expires, the follower starts no election (`Engine::pre_elect` returns,
+//!    and its timer waits for the lease plus an election timeout) and grants no pre-vote.
 //!    `Engine::handle_vote_req` grants only two kinds of request: one for a transfer that this
-//!    leader authorized (rule 6), and one from this leader itself. Either vote ends the follower's
-//!    lease. The leader therefore revokes its own before it asks for a vote (`network.rs`).
-//! 3. Hence, if every member of a quorum acknowledged a message that was sent at `s` or later, no
-//!    other node can collect a quorum before `s + election_timeout_max`, measured on any of their
-//!    clocks. The leader claims only `0.9 * election_timeout_min` from `s`, so clock rates may
-//!    differ by a tenth. The timeouts should be equal on all members, but differ while they are
-//!    being changed. Each follower therefore reports its own in its replies, and the leader claims
-//!    at most 0.9 of the shortest that a voter reported.
+//!    leader authorized (rule 6), and one from this leader itself. Either vote ends the vote lease.
+//!    The leader therefore revokes its own before it asks for a vote (`network.rs`). Only
+//!    `promise.rs` overrides the vote lease otherwise, and only after the promise has expired.
+//! 3. Hence a follower that acknowledged a message sent at `s` with a promise of `p` helps no other
+//!    node to a quorum before `s + p`, measured on its clock. The leader counts it only until
+//!    `s + 0.9 * p`, so clock rates may differ by a tenth. The timeouts should be equal on all
+//!    members, but differ while they are being changed. Each follower therefore reports its own in
+//!    its replies. The leader claims at most 0.9 of the shortest that a voter reported, and of its
+//!    own `election_timeout_min`.
 //! 4. `s` is read from the leader's clock *before* the message is sent (`network` stamps a
 //!    request when it takes it), and an acknowledgement counts for the request that it answers. If
 //!    the process is stopped at any point (SIGSTOP, a paused machine), CLOCK_BOOTTIME keeps
@@ -34,9 +36,10 @@
 //!    revoked for the rest of the term. If nobody takes over, the leader campaigns for a new term.
 //! 7. The lease of rule 1 is not stored, but the leader's committed vote is, before the follower
 //!    replies. `Engine::startup` renews the lease of such a vote for `election_timeout_max`, so rule
-//!    2 holds across a restart. `VoteGate` also withholds votes for that long. If the voter
-//!    restarted with a shorter timeout, the wait may end before the lease that it had granted.
-//!    Every other voter either still honors the longer lease, or has already reported the shorter
+//!    2 holds across a restart. `VoteGate` also withholds votes for that long, unless the stored
+//!    vote shows that this node was the leader, and so has acknowledged nothing since its campaign.
+//!    If the voter restarted with a shorter timeout, the wait may end before its promise. Every
+//!    other voter either still honors the longer promise, or has already reported the shorter
 //!    timeout, which made the leader shorten its lease (rule 3). Timeouts must therefore be
 //!    shortened one node at a time, while all nodes are reachable.
 //! 8. The quorum is that of the newest membership in the leader's log. A member can act on a newer
@@ -44,6 +47,9 @@
 //!    lease before sending it.
 //!
 //! All times are milliseconds of [`Clock::boottime_ms`]. The margin of a tenth covers rounding.
+
+mod promise;
+mod renewals;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -53,7 +59,10 @@ use std::time::Duration;
 use parking_lot::Mutex;
 
 use pontoon_common::clock::Clock;
+use pontoon_common::fault_injection;
 
+pub(crate) use self::promise::{Message, Promise};
+use self::renewals::Renewals;
 use super::types::{LogId, Membership, NodeId, StoredMembership};
 
 /// The lease of one node in one group.
@@ -61,7 +70,8 @@ pub struct Lease {
     node_id: NodeId,
     clock: Clock,
     length_ms: u64,
-    promise_ms: u64,
+    /// This node's part in the leases of other nodes.
+    pub(crate) promise: Promise,
     state: Mutex<State>,
     /// The time at which the lease expires, on the [`Clock::boottime_ms`] clock. It is derived from
     /// `state`, and kept separately so that a check is one atomic load.
@@ -85,43 +95,65 @@ struct State {
     /// The newest membership sent to a follower: the request's term, the entry's log id and its
     /// voters.
     sent_membership: Option<(u64, LogId, Vec<BTreeSet<NodeId>>)>,
-    /// For each follower, its newest acknowledgement: the term, the time at which the message was
-    /// sent, and how long the follower promised not to vote for another node.
-    acks: BTreeMap<NodeId, (u64, u64, u64)>,
+    acks: BTreeMap<NodeId, Acks>,
+    renewals: Renewals,
+}
+
+/// What one follower has acknowledged in the newest term in which it answered.
+#[derive(Default)]
+struct Acks {
+    term: u64,
+    /// When the newest message was sent.
+    sent_ms: u64,
+    /// The `election_timeout_max` that the follower reported for that message.
+    timeout_ms: u64,
+    /// When the newest heartbeat was sent.
+    heartbeat_sent_ms: Option<u64>,
+    /// The time until which the leader relies on the follower's promises.
+    counts_until_ms: u64,
 }
 
 /// Keeps the lease invalid until it is dropped.
 pub(crate) struct Suspension<'a>(&'a Lease);
 
+/// The part of a follower's period on which the leader relies, since their clocks' rates may
+/// differ.
+fn discount(period_ms: u64) -> u64 {
+    period_ms.saturating_mul(9) / 10
+}
+
 impl Lease {
-    /// Creates a lease that is invalid until [`Lease::begin`]. The timeouts must match openraft's.
+    /// Creates a lease that is invalid until [`Lease::begin`]. The periods must match openraft's.
     pub(crate) fn new(
         node_id: NodeId,
+        heartbeat: Duration,
         election_timeout_min: Duration,
         election_timeout_max: Duration,
         clock: Clock,
     ) -> Arc<Self> {
-        let length_ms = election_timeout_min.as_millis() as u64 * 9 / 10;
+        let state = State {
+            renewals: Renewals::new(heartbeat, election_timeout_min),
+            ..State::default()
+        };
         Arc::new(Self {
             node_id,
+            length_ms: discount(election_timeout_min.as_millis() as u64),
+            promise: Promise::new(election_timeout_max, clock.clone()),
             clock,
-            length_ms,
-            promise_ms: election_timeout_max.as_millis() as u64,
-            state: Mutex::default(),
+            state: Mutex::new(state),
             expires_at_ms: AtomicU64::new(0),
             heard_at_ms: AtomicU64::new(0),
         })
     }
 
-    /// The maximum length of the lease in milliseconds. It is shortened if a voter reports a
-    /// shorter election timeout.
+    /// The maximum length of the lease in milliseconds.
     pub(crate) fn length_ms(&self) -> u64 {
         self.length_ms
     }
 
-    /// How long this node refuses to vote after a message from its leader, in milliseconds.
-    pub(crate) fn promise_ms(&self) -> u64 {
-        self.promise_ms
+    /// The promise that the next heartbeat should ask for, in milliseconds.
+    pub(crate) fn needed_promise_ms(&self) -> u64 {
+        self.state.lock().renewals.needed_promise_ms()
     }
 
     /// Records that this node leads in `term` with `membership`. Repeating the call within a term
@@ -131,6 +163,7 @@ impl Lease {
         if term > state.term {
             state.term = term;
             state.held = true;
+            state.renewals.reset();
         } else if term < state.term {
             return;
         }
@@ -180,16 +213,44 @@ impl Lease {
         self.clock.boottime_ms()
     }
 
-    /// Records that `target` accepted a message of `term` that was stamped `sent_ms`, and promised
-    /// not to vote for another node for `promise_ms`.
-    pub(crate) fn acknowledged(&self, target: NodeId, term: u64, sent_ms: u64, promise_ms: u64) {
+    /// Records that `target` accepted a `message` of `term` that was stamped `sent_ms`, and
+    /// reported `timeout_ms` as its `election_timeout_max`.
+    pub(crate) fn acknowledged(
+        &self,
+        target: NodeId,
+        term: u64,
+        message: Message,
+        sent_ms: u64,
+        timeout_ms: u64,
+    ) {
         let mut state = self.state.lock();
-        let ack = state.acks.entry(target).or_default();
-        // Replies on different connections may arrive out of order.
-        if (term, sent_ms, promise_ms) > *ack {
-            *ack = (term, sent_ms, promise_ms);
-            self.refresh(&state);
+        let acks = state.acks.entry(target).or_default();
+        if term > acks.term {
+            *acks = Acks::default();
+            acks.term = term;
+        } else if term < acks.term {
+            return;
         }
+
+        // Replies on different connections may arrive out of order.
+        if (sent_ms, timeout_ms) > (acks.sent_ms, acks.timeout_ms) {
+            acks.sent_ms = sent_ms;
+            acks.timeout_ms = timeout_ms;
+        }
+        let claimed_ms = if fault_injection::is("lease-outlasts-promise") {
+            self.length_ms
+        } else {
+            discount(message.promise_ms(timeout_ms))
+        };
+        acks.counts_until_ms = acks.counts_until_ms.max(sent_ms.saturating_add(claimed_ms));
+
+        if let Message::Heartbeat { .. } = message {
+            acks.heartbeat_sent_ms = acks.heartbeat_sent_ms.max(Some(sent_ms));
+            if let Some(renewed_ms) = self.quorum_time(&state, |acks| acks.heartbeat_sent_ms) {
+                state.renewals.record(renewed_ms, self.clock.boottime_ms());
+            }
+        }
+        self.refresh(&state);
     }
 
     /// Invalidates the lease for the rest of the term. Called before a leadership transfer, when
@@ -236,7 +297,7 @@ impl Lease {
 
     /// How long ago this node sent the last message that `follower` has accepted, if there is one.
     pub fn silence_of(&self, follower: NodeId) -> Option<Duration> {
-        let (_, sent_ms, _) = *self.state.lock().acks.get(&follower)?;
+        let sent_ms = self.state.lock().acks.get(&follower)?.sent_ms;
         Some(self.time_since(sent_ms))
     }
 
@@ -263,13 +324,20 @@ impl Lease {
         expires_at_ms != 0 && self.clock.boottime_ms() < expires_at_ms
     }
 
-    /// Whether the lease is invalid only because the followers' replies are late. Unlike a revoked
-    /// or suspended lease, it is renewed when they arrive.
+    /// Whether this node leads and has not given up its lease, which may nevertheless have expired.
+    pub(crate) fn is_held(&self) -> bool {
+        self.state.lock().held
+    }
+
+    /// Whether the followers' replies are so late that even the longest lease would have expired,
+    /// and Raft is about to reject entries. Unlike a revoked or suspended lease, this one is
+    /// renewed when they arrive.
     pub(crate) fn awaits_renewal(&self) -> bool {
         // This runs before every batch, and takes no lock while the lease is valid.
         !self.valid() && {
             let state = self.state.lock();
-            state.held && state.suspended == 0
+            let is_late = self.clock.boottime_ms() >= self.latest_expiry_ms(&state);
+            state.held && state.suspended == 0 && is_late
         }
     }
 
@@ -289,35 +357,36 @@ impl Lease {
 
     fn refresh(&self, state: &State) {
         let expires_at_ms = if state.held && state.suspended == 0 {
-            self.quorum_time(state)
-                .map_or(0, |t| t.saturating_add(self.effective_length_ms(state)))
+            let promised_ms = self.quorum_time(state, |acks| Some(acks.counts_until_ms));
+            promised_ms.unwrap_or(0).min(self.latest_expiry_ms(state))
         } else {
             0
         };
         self.expires_at_ms.store(expires_at_ms, Ordering::Release);
     }
 
-    /// Returns the length of the lease, limited by the shortest time for which any voter promised
-    /// not to elect another node. That includes voters outside the current quorum; see rule 7 in
-    /// the module documentation.
-    fn effective_length_ms(&self, state: &State) -> u64 {
+    /// Returns the time at which the lease expires whatever was promised, or 0 if no majority has
+    /// answered. The shortest timeout of any voter limits it, even of one outside the current
+    /// quorum; see rule 7 in the module documentation.
+    fn latest_expiry_ms(&self, state: &State) -> u64 {
         let voters = state.configs.iter().flatten();
-        let acks = voters.filter_map(|id| state.acks.get(id));
-        let shortest = acks.map(|(_, _, promise_ms)| *promise_ms).min();
-        let promised = shortest.map_or(u64::MAX, |ms| ms.saturating_mul(9) / 10);
-        self.length_ms.min(promised)
+        let timeouts = voters.filter_map(|id| Some(state.acks.get(id)?.timeout_ms));
+        let length_ms = timeouts.map(discount).fold(self.length_ms, u64::min);
+
+        let sent_ms = self.quorum_time(state, |acks| Some(acks.sent_ms));
+        sent_ms.map_or(0, |sent_ms| sent_ms.saturating_add(length_ms))
     }
 
-    /// Returns the time from which the lease is counted: the latest time such that a majority of
-    /// each set of voters acknowledged a message sent then or later. Returns `u64::MAX` if this
-    /// node is the only voter, and `None` if no majority has acknowledged a message in this term.
-    fn quorum_time(&self, state: &State) -> Option<u64> {
+    /// Returns the latest time that `time_of` reaches for a majority of each set of voters. Returns
+    /// `u64::MAX` if this node is the only voter, and `None` if no majority has a time in this
+    /// term.
+    fn quorum_time(&self, state: &State, time_of: impl Fn(&Acks) -> Option<u64>) -> Option<u64> {
         let config_time = |voters: &BTreeSet<NodeId>| {
             let mut times: Vec<u64> = voters
                 .iter()
                 .filter_map(|id| match state.acks.get(id) {
                     _ if *id == self.node_id => Some(u64::MAX),
-                    Some((term, sent, _)) if *term == state.term => Some(*sent),
+                    Some(acks) if acks.term == state.term => time_of(acks),
                     _ => None,
                 })
                 .collect();
@@ -366,7 +435,10 @@ mod tests {
     const MIN: Duration = Duration::from_millis(300);
     const MAX: Duration = Duration::from_millis(400);
     /// [`MAX`] in milliseconds.
-    const PROMISE: u64 = 400;
+    const TIMEOUT: u64 = 400;
+    const INTERVAL: Duration = Duration::from_millis(100);
+    /// A heartbeat that asks for the longest promise.
+    const LONG: Message = Message::Heartbeat { asked_ms: u64::MAX };
 
     fn members(index: u64, configs: &[&[NodeId]]) -> StoredMembership {
         StoredMembership::new(Some(LogId::new_term_index(1, index)), membership(configs))
@@ -382,7 +454,8 @@ mod tests {
 
     fn lease() -> (Arc<Manual>, Arc<Lease>) {
         let clock = Manual::new(10_000, 0);
-        (clock.clone(), Lease::new(1, MIN, MAX, Clock::new(clock)))
+        let lease = Lease::new(1, INTERVAL, MIN, MAX, Clock::new(clock.clone()));
+        (clock, lease)
     }
 
     #[test]
@@ -397,14 +470,14 @@ mod tests {
 
         let sent = lease.send_time();
         clock.advance(100);
-        lease.acknowledged(2, 2, sent, PROMISE);
+        lease.acknowledged(2, 2, LONG, sent, TIMEOUT);
         assert!(!lease.valid(), "two of five");
-        lease.acknowledged(3, 2, sent + 50, PROMISE);
+        lease.acknowledged(3, 2, LONG, sent + 50, TIMEOUT);
         assert_eq!(lease.remaining_ms(), 170);
 
         // A late reply to an older message does not shorten the lease.
-        lease.acknowledged(3, 2, sent, PROMISE);
-        lease.acknowledged(4, 2, sent + 60, PROMISE);
+        lease.acknowledged(3, 2, LONG, sent, TIMEOUT);
+        lease.acknowledged(4, 2, LONG, sent + 60, TIMEOUT);
         assert_eq!(lease.remaining_ms(), 220);
 
         clock.advance(219);
@@ -417,30 +490,72 @@ mod tests {
     fn no_more_is_claimed_than_the_voter_with_the_shortest_timeout_promises() {
         let (clock, lease) = lease();
         lease.begin(2, &members(1, &[&[1, 2, 3]]));
-        lease.acknowledged(9, 2, lease.send_time(), 10);
-        lease.acknowledged(2, 2, lease.send_time(), 100);
+        lease.acknowledged(9, 2, LONG, lease.send_time(), 10);
+        lease.acknowledged(2, 2, LONG, lease.send_time(), 100);
         assert_eq!(lease.remaining_ms(), 90, "and node 9 does not vote");
         clock.advance(90);
         assert!(!lease.valid(), "it may elect another soon");
 
-        lease.acknowledged(3, 2, lease.send_time(), PROMISE);
+        lease.acknowledged(3, 2, LONG, lease.send_time(), TIMEOUT);
         assert_eq!(lease.remaining_ms(), 90, "the shortest promise counts");
-        lease.acknowledged(2, 2, lease.send_time(), PROMISE);
+        lease.acknowledged(2, 2, LONG, lease.send_time(), TIMEOUT);
         assert_eq!(lease.remaining_ms(), 270);
 
         clock.advance(1);
-        lease.acknowledged(2, 2, lease.send_time(), u64::MAX);
+        lease.acknowledged(2, 2, LONG, lease.send_time(), u64::MAX);
         assert_eq!(lease.remaining_ms(), 270, "an older build sends no promise");
+    }
+
+    #[test]
+    fn an_acknowledgement_counts_only_for_its_own_promise() {
+        let (clock, lease) = lease();
+        lease.begin(2, &members(1, &[&[1, 2, 3]]));
+        let heartbeat = Message::Heartbeat { asked_ms: 150 };
+        lease.acknowledged(2, 2, heartbeat, lease.send_time(), TIMEOUT);
+        assert_eq!(lease.remaining_ms(), 135);
+
+        clock.advance(35);
+        lease.acknowledged(2, 2, Message::Append, lease.send_time(), TIMEOUT);
+        assert_eq!(lease.remaining_ms(), 100, "an append promises less");
+
+        clock.advance(100);
+        assert!(!lease.valid());
+        assert!(!lease.awaits_renewal(), "writes continue");
+        lease.acknowledged(3, 2, Message::Append, lease.send_time(), TIMEOUT);
+        assert_eq!(lease.remaining_ms(), 45);
+
+        clock.advance(270);
+        assert!(lease.awaits_renewal());
+    }
+
+    #[test]
+    fn ordinary_heartbeats_keep_the_lease_valid_over_any_steady_link() {
+        for round_trip in [0, 2, 10, 50, 99] {
+            let (clock, lease) = lease();
+            lease.begin(2, &members(1, &[&[1, 2, 3]]));
+
+            for round in 0..300 {
+                let sent = lease.send_time();
+                let asked_ms = lease.needed_promise_ms();
+                clock.advance(round_trip);
+                // Two heartbeats after the first measure the link, and the next asks for enough.
+                assert!(round < 4 || lease.valid(), "{round_trip} ms, {round}");
+
+                lease.acknowledged(2, 2, Message::Heartbeat { asked_ms }, sent, TIMEOUT);
+                clock.advance(100 - round_trip);
+            }
+            assert_eq!(lease.needed_promise_ms(), (120 + round_trip) * 10 / 9);
+        }
     }
 
     #[test]
     fn answers_of_another_term_do_not_count() {
         let (_clock, lease) = lease();
-        lease.acknowledged(2, 1, lease.send_time(), PROMISE);
+        lease.acknowledged(2, 1, LONG, lease.send_time(), TIMEOUT);
         lease.begin(2, &members(1, &[&[1, 2, 3]]));
         assert!(!lease.valid());
         // A reply may arrive before `Lease::begin` has been called for its term.
-        lease.acknowledged(2, 3, lease.send_time(), PROMISE);
+        lease.acknowledged(2, 3, LONG, lease.send_time(), TIMEOUT);
         assert!(!lease.valid());
         lease.begin(3, &members(1, &[&[1, 2, 3]]));
         assert!(lease.valid());
@@ -451,16 +566,16 @@ mod tests {
         let (_clock, lease) = lease();
         let group = members(1, &[&[1, 2, 3]]);
         lease.begin(2, &group);
-        lease.acknowledged(2, 2, lease.send_time(), PROMISE);
+        lease.acknowledged(2, 2, LONG, lease.send_time(), TIMEOUT);
         assert!(lease.valid());
 
         lease.revoke();
-        lease.acknowledged(3, 2, lease.send_time(), PROMISE);
+        lease.acknowledged(3, 2, LONG, lease.send_time(), TIMEOUT);
         lease.begin(2, &group);
         assert!(!lease.valid());
 
         lease.begin(4, &group);
-        lease.acknowledged(2, 4, lease.send_time(), PROMISE);
+        lease.acknowledged(2, 4, LONG, lease.send_time(), TIMEOUT);
         assert!(lease.valid());
 
         lease.observe_term(4);
@@ -477,7 +592,7 @@ mod tests {
         let group = members(1, &[&[1, 2, 3]]);
         let lead = |term| {
             lease.begin(term, &group);
-            lease.acknowledged(2, term, lease.send_time(), PROMISE);
+            lease.acknowledged(2, term, LONG, lease.send_time(), TIMEOUT);
         };
         lead(2);
         lease.revoke_before(4);
@@ -524,12 +639,12 @@ mod tests {
             !lease.valid(),
             "a joint configuration needs a quorum of each part"
         );
-        lease.acknowledged(3, 2, lease.send_time(), PROMISE);
+        lease.acknowledged(3, 2, LONG, lease.send_time(), TIMEOUT);
         assert!(lease.valid());
 
         lease.note_membership(2, id(8), &membership(&[&[2, 3]]));
         assert!(!lease.valid(), "not a voter any more: needs both others");
-        lease.acknowledged(2, 2, lease.send_time(), PROMISE);
+        lease.acknowledged(2, 2, LONG, lease.send_time(), TIMEOUT);
         assert!(lease.valid());
 
         // `Lease::begin` may be called with an older membership than the one that was already sent

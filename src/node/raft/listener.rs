@@ -115,7 +115,7 @@ pub async fn serve_with_hints<R: RaftHandle, A: Admin>(
 }
 
 fn link_handler<R: RaftHandle>(peer: Arc<Service<R>>) -> LinkHandler {
-    Arc::new(move |sender, requests| peer.answer_appends(sender, requests))
+    Arc::new(move |sender, requests| peer.answer_appends(sender, false, requests))
 }
 
 /// Like [`serve_with_hints`], for any implementation of the `Peer` service.

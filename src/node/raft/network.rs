@@ -37,8 +37,8 @@ use self::append_stream::{Session, request_frames};
 use super::direct::VoteFilter;
 use super::event_log::EventLog;
 use super::follower_delay::FollowerDelay;
-use super::lease::Lease;
-use super::peer_service::{DISK_SPACE_KEY, KNOWN_MEMBER_KEY, VOTE_PROMISE_KEY};
+use super::lease::{Lease, Message};
+use super::peer_service::{ASKED_PROMISE_KEY, DISK_SPACE_KEY, KNOWN_MEMBER_KEY, VOTE_TIMEOUT_KEY};
 use super::peers::{Lane, Peers};
 use super::round_trips::RoundTrips;
 use super::snapshot_stream::{self, Progress, SnapshotDir};
@@ -73,9 +73,9 @@ struct Shared {
     snapshots: Mutex<HashMap<NodeId, Arc<Progress>>>,
     /// The disk-space state that each follower last reported.
     spaces: Mutex<HashMap<NodeId, Space>>,
-    /// For each follower, how long it refuses to elect another leader after a message, in
-    /// milliseconds, as last reported in [`PROMISE`].
-    promises: Mutex<HashMap<NodeId, u64>>,
+    /// Each follower's `election_timeout_max` in milliseconds, as last reported in
+    /// [`VOTE_TIMEOUT_KEY`].
+    timeouts: Mutex<HashMap<NodeId, u64>>,
     round_trips: RoundTrips,
     follower_delay: Arc<FollowerDelay>,
     standby_progress: Tracker,
@@ -102,7 +102,7 @@ impl Factory {
             lease,
             snapshots: Mutex::default(),
             spaces: Mutex::default(),
-            promises: Mutex::default(),
+            timeouts: Mutex::default(),
             round_trips: RoundTrips::default(),
             follower_delay: Arc::default(),
             standby_progress: Tracker::default(),
@@ -164,6 +164,19 @@ impl Factory {
         };
         let reply = with_timeout(timeout, client.grpc.read_index(frame)).await?;
         wire::decode_read_index_reply(reply.into_inner().body).map_err(invalid_reply)
+    }
+
+    /// Asks `voter` for a pre-vote, outside an election of Raft's own. This also opens the
+    /// connection that the vote request uses.
+    pub(crate) async fn pre_vote(
+        &self,
+        voter: NodeId,
+        node: &Member,
+        request: VoteRequest<Config>,
+        timeout: Duration,
+    ) -> Result<VoteResponse<Config>, RpcError> {
+        let mut client = self.client(voter, node, Lane::Log);
+        client.pre_vote(request, RPCOption::new(timeout)).await
     }
 
     fn client(&self, target: NodeId, node: &Member, lane: Lane) -> Client {
@@ -272,6 +285,10 @@ impl RaftNetworkV2<Config> for Client {
         let mut request = Request::new(Frame {
             body: wire::encode_append(&rpc),
         });
+        let asked_ms = self.shared.lease.needed_promise_ms();
+        request
+            .metadata_mut()
+            .insert(ASKED_PROMISE_KEY, asked_ms.into());
         // Tell the receiver if it is a voter or is known to have entries (a heartbeat's
         // `prev_log_id`). If its log is empty, it then knows that it has lost its disk.
         if rpc.prev_log_id.is_some() || self.shared.lease.has_voter(self.target) {
@@ -286,12 +303,12 @@ impl RaftNetworkV2<Config> for Client {
             .shared
             .heartbeat_reply(self.target, timeout, call)
             .await;
-        let mut promise_ms = u64::MAX;
+        let mut timeout_ms = u64::MAX;
         if let Ok(reply) = &reply {
             self.shared
                 .round_trips
                 .record(self.target, started.elapsed());
-            promise_ms = self.shared.promise_of(self.target, reply.metadata());
+            timeout_ms = self.shared.timeout_of(self.target, reply.metadata());
             let reported = reply
                 .metadata()
                 .get(DISK_SPACE_KEY)
@@ -313,7 +330,8 @@ impl RaftNetworkV2<Config> for Client {
             reply.map_err(|status| self.rpc_error(RPCTypes::AppendEntries, &status, timeout))?;
         if reply.is_ok() {
             let lease = &self.shared.lease;
-            lease.acknowledged(self.target, term, sent, promise_ms);
+            let message = Message::Heartbeat { asked_ms };
+            lease.acknowledged(self.target, term, message, sent, timeout_ms);
         }
         Ok(reply)
     }
@@ -341,8 +359,12 @@ impl RaftNetworkV2<Config> for Client {
             let session = Arc::new(Session::new(self.shared.clone(), self.target));
             let requests = Box::pin(request_frames(input, session.clone()));
             let (body, reader) = append_transport::start(session, self.addr.clone(), requests);
+            let mut request = Request::new(body);
+            request
+                .metadata_mut()
+                .insert(ASKED_PROMISE_KEY, 0_u64.into());
 
-            match with_timeout(APPEND_TIMEOUT, self.grpc.append(body)).await {
+            match with_timeout(APPEND_TIMEOUT, self.grpc.append(request)).await {
                 Ok(response) => Ok(reader.replies(response)),
                 Err(status) => {
                     tokio::time::sleep(STREAM_RETRY_DELAY).await;
@@ -551,17 +573,17 @@ impl Shared {
         }
     }
 
-    /// Returns the follower's maximum election timeout from the [`PROMISE`] metadata of its reply,
-    /// and warns if it differs from this node's. Older builds send none. They are assumed to use
-    /// the same timeouts, and get `u64::MAX`.
-    fn promise_of(&self, follower: NodeId, metadata: &MetadataMap) -> u64 {
-        let reported = metadata.get(VOTE_PROMISE_KEY).and_then(|v| v.to_str().ok());
+    /// Returns the follower's maximum election timeout from the metadata of its reply, and warns if
+    /// it differs from this node's. Older builds send none. They are assumed to use the same
+    /// timeouts, and get `u64::MAX`.
+    fn timeout_of(&self, follower: NodeId, metadata: &MetadataMap) -> u64 {
+        let reported = metadata.get(VOTE_TIMEOUT_KEY).and_then(|v| v.to_str().ok());
         let Some(theirs_ms) = reported.and_then(|v| v.parse::<u64>().ok()) else {
             return u64::MAX;
         };
 
-        let own_ms = self.lease.promise_ms();
-        let before = self.promises.lock().insert(follower, theirs_ms);
+        let own_ms = self.lease.promise.timeout_ms();
+        let before = self.timeouts.lock().insert(follower, theirs_ms);
         if theirs_ms != own_ms && before != Some(theirs_ms) {
             tracing::warn!(
                 follower,

@@ -4,6 +4,8 @@
 //!
 //! - A message is processed only if its vote names the node whose certificate authenticated the
 //!   connection.
+//! - An append or a heartbeat extends this node's promise before it reaches Raft, and every vote
+//!   request passes through that promise (`lease/promise.rs`).
 //! - This node's lease is suspended while it answers a vote request, and revoked if it grants the
 //!   vote.
 //! - A node that has just restarted grants neither votes nor pre-votes, and a node with an empty
@@ -28,6 +30,7 @@ use openraft::raft::{
 use openraft::storage::RaftStateMachine;
 use openraft::{Raft, ReadPolicy};
 use parking_lot::Mutex;
+use tonic::metadata::MetadataMap;
 use tonic::{Request, Response, Status, Streaming};
 
 use pontoon_common::background;
@@ -43,7 +46,7 @@ use super::append_link::{Messages, OFFER_KEY};
 use super::append_reply::AppendReply;
 use super::follower_delay::{FollowerDelay, READ_SUSPENSION};
 use super::group::Group;
-use super::lease::Lease;
+use super::lease::{Lease, Message};
 use super::listener::Caller;
 use super::log_retention::Archive;
 use super::snapshot_stream::{Error as SnapshotError, Progress, Receiver, SnapshotDir};
@@ -58,9 +61,15 @@ pub use self::vote_gate::VoteGate;
 /// The gRPC metadata key under which a heartbeat reply reports the [`Space`] of the follower's
 /// disk, as a number.
 pub(crate) const DISK_SPACE_KEY: &str = "pontoon-space";
-/// The gRPC metadata key under which an append reply reports for how many milliseconds the follower
-/// will not vote for another leader.
-pub(crate) const VOTE_PROMISE_KEY: &str = "pontoon-promise";
+/// The gRPC metadata key under which an append reply reports the follower's `election_timeout_max`
+/// in milliseconds. That is its promise to a leader that asks for no shorter one.
+pub(crate) const VOTE_TIMEOUT_KEY: &str = "pontoon-promise";
+/// The gRPC metadata key under which a heartbeat asks for a promise of so many milliseconds. On an
+/// append stream, it shows only that the leader is one that asks.
+pub(crate) const ASKED_PROMISE_KEY: &str = "pontoon-asked-promise";
+/// A gRPC metadata key that the reply to `Extent` carries if this node leads, even while its lease
+/// has lapsed.
+pub(crate) const LEADING_KEY: &str = "pontoon-leading";
 /// A gRPC metadata key that a heartbeat carries if its receiver is a voter or has acknowledged
 /// entries. A receiver with an empty log then knows that it has lost its log.
 pub(crate) const KNOWN_MEMBER_KEY: &str = "pontoon-remembered";
@@ -306,9 +315,11 @@ impl<R: RaftHandle> Service<R> {
     }
 
     /// Checks a stream of appends from `sender`, passes them to Raft, and returns their replies.
+    /// `is_asking` is whether the stream came with [`ASKED_PROMISE_KEY`].
     pub(crate) fn answer_appends(
         &self,
         sender: NodeId,
+        is_asking: bool,
         frames: Messages,
     ) -> Result<Messages, Status> {
         self.gate.check_admitted()?;
@@ -331,7 +342,12 @@ impl<R: RaftHandle> Service<R> {
                 let read = read.and_then(|r| check_sender(&r.vote, sender).map(|()| r));
                 match read.and_then(|r| check_disk_space(disk, &r).map(|()| r)) {
                     Ok(request) => {
-                        lease.observe_term(request.vote.leader_id.term);
+                        let term = request.vote.leader_id.term;
+                        lease.observe_term(term);
+                        if is_asking {
+                            lease.promise.note_asking(term).await;
+                        }
+                        lease.promise.extend(term, Message::Append).await;
                         Some((request, (frames, shared, stream_error)))
                     }
                     Err(status) => {
@@ -393,6 +409,15 @@ fn check_sender(vote: &Vote, sender: NodeId) -> Result<(), Status> {
     }
 }
 
+/// Reads the promise that a heartbeat asks for.
+fn heartbeat_of(metadata: &MetadataMap) -> Message {
+    let asked = metadata.get(ASKED_PROMISE_KEY);
+    match asked.and_then(|value| value.to_str().ok()?.parse().ok()) {
+        Some(asked_ms) => Message::Heartbeat { asked_ms },
+        None => Message::PlainHeartbeat,
+    }
+}
+
 fn check_disk_space(disk: &DiskSpace, append: &AppendEntriesRequest<Config>) -> Result<(), Status> {
     if append.entries.is_empty() || disk.get() != Space::Full {
         Ok(())
@@ -426,16 +451,17 @@ impl<R: RaftHandle> Peer for Service<R> {
         request: Request<Streaming<Frame>>,
     ) -> Result<Response<Self::AppendStream>, Status> {
         let sender = sender(&request)?;
-        let responses = self.answer_appends(sender, Box::pin(request.into_inner()))?;
+        let is_asking = request.metadata().contains_key(ASKED_PROMISE_KEY);
+        let responses = self.answer_appends(sender, is_asking, Box::pin(request.into_inner()))?;
 
         let mut responses = Response::new(responses);
         if self.offers_links {
             responses.metadata_mut().insert(OFFER_KEY, 1_u64.into());
         }
-        let promise = self.lease.promise_ms();
+        let timeout_ms = self.lease.promise.timeout_ms();
         responses
             .metadata_mut()
-            .insert(VOTE_PROMISE_KEY, promise.into());
+            .insert(VOTE_TIMEOUT_KEY, timeout_ms.into());
         Ok(responses)
     }
 
@@ -446,11 +472,14 @@ impl<R: RaftHandle> Peer for Service<R> {
         }
         self.gate.check_admitted()?;
 
+        let message = heartbeat_of(request.metadata());
         let append = wire::decode_append(request.into_inner().body).map_err(invalid_request)?;
         check_sender(&append.vote, sender)?;
         check_disk_space(&self.disk, &append)?;
 
-        self.lease.observe_term(append.vote.leader_id.term);
+        let term = append.vote.leader_id.term;
+        self.lease.observe_term(term);
+        self.lease.promise.extend(term, message).await;
         let response = self.raft.append(append).await.map_err(raft_unavailable)?;
         if let Some(watchdog) = &self.watchdog
             && !matches!(response, AppendReply::HigherVote(_))
@@ -463,10 +492,10 @@ impl<R: RaftHandle> Peer for Service<R> {
         });
         let space = self.disk.get() as u64;
         response.metadata_mut().insert(DISK_SPACE_KEY, space.into());
-        let promise = self.lease.promise_ms();
+        let timeout_ms = self.lease.promise.timeout_ms();
         response
             .metadata_mut()
-            .insert(VOTE_PROMISE_KEY, promise.into());
+            .insert(VOTE_TIMEOUT_KEY, timeout_ms.into());
         Ok(response)
     }
 
@@ -480,10 +509,10 @@ impl<R: RaftHandle> Peer for Service<R> {
         let lease = self.lease.clone();
         let watchdog = self.watchdog.clone();
         // Use a separate task. If a disconnect cancelled this, Raft could grant the vote without
-        // the lease being revoked.
+        // the lease being revoked, or after the promise has been unlocked.
         let response = tokio::spawn(async move {
             let _suspended = lease.suspend();
-            let response = raft.vote(vote).await;
+            let response = lease.promise.vote(&raft, vote).await;
             if !matches!(&response, Ok(response) if !response.vote_granted) {
                 lease.revoke();
             }
@@ -513,8 +542,10 @@ impl<R: RaftHandle> Peer for Service<R> {
         let vote = wire::decode_vote(request.into_inner().body).map_err(invalid_request)?;
         check_sender(&vote.vote, sender)?;
         self.gate.check_may_vote(sender)?;
-        let response = self.raft.pre_vote(vote).await.map_err(raft_unavailable)?;
-        reply(wire::encode_vote_reply(&response))
+        let response = self.lease.promise.pre_vote(&self.raft, vote).await;
+        reply(wire::encode_vote_reply(
+            &response.map_err(raft_unavailable)?,
+        ))
     }
 
     async fn transfer_leader(&self, request: Request<Frame>) -> Result<Response<Frame>, Status> {
@@ -588,7 +619,11 @@ impl<R: RaftHandle> Peer for Service<R> {
         request: Request<ExtentRequest>,
     ) -> Result<Response<ExtentReply>, Status> {
         let sender = sender(&request)?;
-        Ok(Response::new((self.extent)(sender, request.into_inner())))
+        let mut response = Response::new((self.extent)(sender, request.into_inner()));
+        if self.lease.is_held() {
+            response.metadata_mut().insert(LEADING_KEY, 1_u64.into());
+        }
+        Ok(response)
     }
 
     async fn archived(&self, request: Request<ArchivedTo>) -> Result<Response<Noted>, Status> {

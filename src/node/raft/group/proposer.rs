@@ -293,7 +293,7 @@ impl Group {
         self.reopen.notify_one();
     }
 
-    /// Waits for the followers to renew an expired lease, for at most `election_timeout_max`, after
+    /// Waits for followers whose replies are overdue, for at most `election_timeout_max`, after
     /// which they may have elected another leader. Raft would reject a batch that is proposed
     /// meanwhile, which would disconnect every waiting client. Returns whether a majority has replied.
     async fn wait_for_majority(&self) -> bool {

@@ -18,6 +18,7 @@ use tokio::time::{Instant, Sleep};
 use pontoon_proto::Frame;
 
 use super::{APPEND_TIMEOUT, Shared};
+use crate::lease::Message;
 use crate::throttle::{CatchUp, Throttle};
 use crate::types::{Config, Entry, NodeId};
 use crate::{limits, wire};
@@ -320,7 +321,7 @@ impl Session {
     }
 
     /// Records the reply to the oldest unanswered request.
-    pub(super) fn record_reply(&self, reply: &StreamAppendResult<Config>, promise_ms: u64) {
+    pub(super) fn record_reply(&self, reply: &StreamAppendResult<Config>, timeout_ms: u64) {
         let Some(sent) = self.sent.lock().pop_front() else {
             return;
         };
@@ -334,7 +335,13 @@ impl Session {
                     .record_reply(sent.at, Instant::now());
             }
             let lease = &self.shared.lease;
-            lease.acknowledged(self.target, sent.term, sent.stamp, promise_ms);
+            lease.acknowledged(
+                self.target,
+                sent.term,
+                Message::Append,
+                sent.stamp,
+                timeout_ms,
+            );
         }
     }
 

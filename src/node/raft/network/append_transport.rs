@@ -4,7 +4,7 @@
 //!
 //! Invariant: nothing is sent on the link until the follower has answered all requests on gRPC and
 //! ended that stream. This keeps the order, and shows that the link leads to the same process, so
-//! the vote promise that it reported still holds.
+//! the election timeout that it reported still holds.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -122,7 +122,7 @@ impl ReplyReader {
         response: Response<Streaming<Frame>>,
     ) -> BoxStream<'static, Result<AppendResult<Config>, RpcError>> {
         let Session { shared, target, .. } = &*self.session;
-        let promise_ms = shared.promise_of(*target, response.metadata());
+        let timeout_ms = shared.timeout_of(*target, response.metadata());
         if let Some(offer) = self.offer.take()
             && response.metadata().contains_key(append_link::OFFER_KEY)
         {
@@ -133,7 +133,7 @@ impl ReplyReader {
         Box::pin(stream::unfold(initial, move |state| async move {
             let (mut source, mut reader) = state?;
             let frame = reader.next_frame(&mut source).await?;
-            let reply = frame.and_then(|frame| reader.record(frame, promise_ms));
+            let reply = frame.and_then(|frame| reader.record(frame, timeout_ms));
             let reply = reply.map_err(|status| reader.rpc_error(&status));
 
             let more = matches!(reply, Ok(Ok(_)));
@@ -163,9 +163,9 @@ impl ReplyReader {
         }
     }
 
-    fn record(&self, frame: Frame, promise_ms: u64) -> Result<AppendResult<Config>, Status> {
+    fn record(&self, frame: Frame, timeout_ms: u64) -> Result<AppendResult<Config>, Status> {
         let reply = wire::decode_stream_reply(frame.body).map_err(invalid_reply)?;
-        self.session.record_reply(&reply, promise_ms);
+        self.session.record_reply(&reply, timeout_ms);
         let result = reply.map_err(AppendError::from);
         self.session.shared.admit_reply(result)
     }

@@ -277,7 +277,13 @@ fn group() -> StoredMembership {
 /// tests can see the reported timeout shorten it.
 fn lease(node_id: NodeId) -> Arc<Lease> {
     let [claimed, promised] = [60, 50].map(Duration::from_secs);
-    Lease::new(node_id, claimed, promised, Clock::system())
+    Lease::new(
+        node_id,
+        Duration::from_secs(1),
+        claimed,
+        promised,
+        Clock::system(),
+    )
 }
 
 impl Fixture {
@@ -416,7 +422,13 @@ impl Fixture {
 
     /// A client of `member`, whose heartbeats time out after about `lease_length`.
     async fn client_with_lease(&self, member: &Member, lease_length: Duration) -> Client {
-        let lease = Lease::new(1, lease_length, lease_length, Clock::system());
+        let lease = Lease::new(
+            1,
+            lease_length / 3,
+            lease_length,
+            lease_length,
+            Clock::system(),
+        );
         let mut factory = Factory::new(1, false, self.peers(1), lease);
         factory.new_client(2, member).await
     }
@@ -629,13 +641,76 @@ async fn a_heartbeat_is_a_request_of_its_own() {
 }
 
 #[tokio::test]
+async fn a_leader_that_asks_for_no_promise_gets_the_longest() {
+    for (asks, is_streamed, expected_s) in [
+        (true, false, 30),
+        (true, true, 6),
+        (false, false, 50),
+        (false, true, 50),
+    ] {
+        let fixture = Fixture::start().await;
+        let clock = Clock::new(Manual::new(1, 1));
+        let [heartbeat, timeout] = [1, 50].map(Duration::from_secs);
+        let lease = Lease::new(2, heartbeat, timeout, timeout, clock);
+        let fixture = Fixture { lease, ..fixture };
+        let (member, _stop) = fixture.serve_without_links("127.0.0.1:0").await;
+
+        let append = request(1, &[]);
+        let frame = Frame {
+            body: wire::encode_append(&append),
+        };
+        let mut client = fixture
+            .client_with_lease(&member, Duration::from_secs(30))
+            .await;
+        let mut old_client = fixture.peers(1).client(2, &member.peer_addr, Lane::Log);
+        match (asks, is_streamed) {
+            (true, false) => client
+                .append_entries(append, option())
+                .await
+                .map(drop)
+                .unwrap(),
+            (true, true) => {
+                let replies = client.stream_append(stream::iter([append]), option()).await;
+                assert_eq!(replies.unwrap().count().await, 1);
+            }
+            (false, false) => old_client.append_once(frame).await.map(drop).unwrap(),
+            (false, true) => {
+                let replies = old_client.append(stream::iter([frame])).await;
+                assert_eq!(replies.unwrap().into_inner().count().await, 1);
+            }
+        }
+
+        let promised = fixture.lease.promise.remaining().await;
+        assert_eq!(promised.as_secs(), expected_s, "{asks} {is_streamed}");
+    }
+}
+
+#[tokio::test]
+async fn a_leader_whose_lease_has_lapsed_still_says_that_it_leads() {
+    let fixture = Fixture::start().await;
+    let is_leading = async || {
+        let reply = fixture.raw_client(1).extent(ExtentRequest::default()).await;
+        reply.unwrap().metadata().contains_key(LEADING_KEY)
+    };
+
+    fixture.lease.begin(2, &group());
+    assert!(!fixture.lease.valid() && is_leading().await);
+    fixture.lease.revoke();
+    assert!(!is_leading().await);
+}
+
+#[tokio::test]
 async fn votes_are_answered_and_a_grant_revokes_the_lease() {
     let fixture = Fixture::start().await;
     let (mut client, _) = fixture.client().await;
     fixture.lease.begin(2, &group());
-    fixture
-        .lease
-        .acknowledged(1, 2, fixture.lease.send_time(), 50_000);
+    fixture.lease.acknowledged(
+        1,
+        2,
+        Message::PlainHeartbeat,
+        fixture.lease.send_time(),
+        50_000,
+    );
     assert!(fixture.lease.valid(), "node 2 leads");
 
     let vote_request = VoteRequest::new(Vote::new(3, 1), Some(id(9)));
@@ -672,9 +747,13 @@ async fn a_message_of_a_newer_leader_ends_the_lease() {
         let (mut client, _) = fixture.client().await;
         let term = if streamed { 4 } else { 2 };
         fixture.lease.begin(term, &group());
-        fixture
-            .lease
-            .acknowledged(1, term, fixture.lease.send_time(), 50_000);
+        fixture.lease.acknowledged(
+            1,
+            term,
+            Message::PlainHeartbeat,
+            fixture.lease.send_time(),
+            50_000,
+        );
         assert!(fixture.lease.valid());
 
         let mut append = request(1, &[1]);

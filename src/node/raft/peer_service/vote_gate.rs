@@ -20,7 +20,8 @@ use crate::types::NodeId;
 /// A leader's lease may depend on a promise that a voter made before it restarted. Raft renews that
 /// promise from the stored vote, but would still obey a request to campaign. The gate is therefore
 /// *closed* for one `election_timeout_max`, in which the node grants no votes or pre-votes and
-/// starts no election. A sole voter has made no promise, and does not wait.
+/// starts no election. A sole voter has made no promise, and does not wait. Nor does a node that
+/// was the leader when it stopped.
 ///
 /// The gate is *shut* while the log is empty and the node has not been admitted (`join_guard.rs`).
 /// The node then refuses entries too.

@@ -1,7 +1,14 @@
 //! Tests of the follower's behavior on which the leader's lease rests; see the rules in `lease.rs`.
 
+use futures_util::FutureExt as _;
+use openraft::storage::RaftLogStorage as _;
+
+use pontoon_common::clock::Manual;
+
 use super::flush::start_empty;
 use super::*;
+use crate::append_reply::AppendReply;
+use crate::lease::Message;
 use crate::wire;
 
 const LEADER: NodeId = 2;
@@ -49,6 +56,142 @@ fn only_a_transfer_from_the_current_leader_overrides_its_lease() {
             };
             assert_eq!(is_granted, expected, "{terms_ahead} {is_transfer}");
         }
+        group.stop().await;
+    });
+}
+
+/// An election timeout that outlasts any test.
+const LONG_TIMEOUT: Duration = Duration::from_secs(3600);
+
+/// Returns a lease whose promise has expired.
+fn expired_promise() -> Arc<Lease> {
+    let timeout = ELECTION_TIMEOUT_MAX;
+    Lease::new(
+        1,
+        timeout / 4,
+        timeout,
+        timeout,
+        Clock::new(Manual::new(1, 1)),
+    )
+}
+
+/// Starts a voter that follows [`LEADER`] in term 1, and whose vote lease does not expire. Its
+/// peers are at `silent`. Also returns the id of its only log entry.
+async fn start_follower(dir: &Path, silent: &std::net::TcpListener) -> (Arc<Group>, LogId) {
+    let group = start_with_timeout(dir, "one", &[], log_options(), LONG_TIMEOUT).await;
+    let peer = Member {
+        peer_addr: silent.local_addr().unwrap().to_string(),
+        ..member(1)
+    };
+    let voters = BTreeSet::from([1, LEADER, CANDIDATE]);
+    let nodes: BTreeMap<_, _> = voters.iter().map(|id| (*id, peer.clone())).collect();
+    let log_id = LogId::new_term_index(1, 0);
+    let entry = Entry {
+        log_id,
+        payload: EntryPayload::Membership(Membership::new(vec![voters], nodes).unwrap()),
+    };
+
+    let request = AppendEntriesRequest {
+        entries: vec![entry],
+        ..heartbeat(1)
+    };
+    group.raft.append(request).await.unwrap();
+    (group, log_id)
+}
+
+#[test]
+fn a_follower_votes_early_only_after_it_has_lost_its_current_leader() {
+    let dir = TempDir::new().unwrap();
+    let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    runtime().block_on(async {
+        let (group, log_id) = start_follower(dir.path(), &silent).await;
+        let lease = expired_promise();
+        let promise = &lease.promise;
+        let grants = async |last_log_id| {
+            let request = VoteRequest::new(Vote::new(2, CANDIDATE), last_log_id);
+            let pre_vote = promise.pre_vote(&group.raft, request.clone()).await;
+            let vote = promise.vote(&group.raft, request).await;
+            [pre_vote, vote].map(|response| response.unwrap().vote_granted)
+        };
+
+        assert_eq!(grants(Some(log_id)).await, [false; 2], "only silent");
+        assert!(promise.record_lost(heartbeat(0).vote).await);
+        assert_eq!(grants(Some(log_id)).await, [false; 2], "an earlier leader");
+        assert!(promise.record_lost(heartbeat(1).vote).await);
+        assert_eq!(grants(None).await, [false; 2], "a shorter log");
+        assert_eq!(grants(Some(log_id)).await, [true; 2]);
+        group.stop().await;
+    });
+}
+
+#[test]
+fn a_follower_does_not_campaign_after_its_leader_has_returned() {
+    let dir = TempDir::new().unwrap();
+    let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    runtime().block_on(async {
+        let (group, _) = start_follower(dir.path(), &silent).await;
+        let leader = heartbeat(1).vote;
+
+        for (has_returned, expected) in [(true, leader), (false, Vote::new(2, 1))] {
+            let lease = expired_promise();
+            assert!(lease.promise.record_lost(leader).await);
+            if has_returned {
+                lease.promise.extend(1, Message::Append).await;
+            }
+
+            lease.promise.campaign(&group.raft, leader).await.unwrap();
+            let vote = group.raft.with_raft_state(|state| *state.vote_ref());
+            assert_eq!(vote.await.unwrap(), expected);
+        }
+        group.stop().await;
+    });
+}
+
+#[test]
+fn a_restarted_leader_votes_at_once_unless_it_has_followed_another() {
+    let dir = TempDir::new().unwrap();
+    let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let restart = || start_with_timeout(dir.path(), "one", &[], log_options(), LONG_TIMEOUT);
+    runtime().block_on(async {
+        let (group, _) = start_follower(dir.path(), &silent).await;
+        let mut storage = LogStorage::new(group.log.clone());
+        storage.save_vote(&Vote::new_committed(2, 1)).await.unwrap();
+        group.stop().await;
+    });
+
+    runtime().block_on(async {
+        let group = restart().await;
+        assert!(group.gate.remaining().is_zero());
+        group.raft.append(heartbeat(3)).await.unwrap();
+        group.stop().await;
+    });
+
+    runtime().block_on(async {
+        let group = restart().await;
+        assert!(!group.gate.remaining().is_zero());
+        group.stop().await;
+    });
+}
+
+#[test]
+fn no_promise_is_made_during_an_early_vote() {
+    let dir = TempDir::new().unwrap();
+    runtime().block_on(async {
+        let (group, disk) = start_empty(dir.path()).await;
+        group.raft.append(heartbeat(1)).await.unwrap();
+        let lease = expired_promise();
+        assert!(lease.promise.record_lost(heartbeat(1).vote).await);
+
+        disk.stall(true);
+        let request = VoteRequest::new(Vote::new(2, CANDIDATE), None);
+        let mut vote = Box::pin(lease.promise.vote(&group.raft, request));
+        assert!((&mut vote).now_or_never().is_none());
+        let extended = lease.promise.extend(1, Message::Append).now_or_never();
+        assert!(disk.delays(vote).await.unwrap().vote_granted);
+        assert!(extended.is_none());
+
+        let reply = group.raft.append(heartbeat(1)).await.unwrap();
+        assert!(matches!(reply, AppendReply::HigherVote(_)));
         group.stop().await;
     });
 }
