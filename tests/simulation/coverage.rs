@@ -15,6 +15,8 @@ pub(crate) struct Coverage {
     pub pauses: u64,
     pub partitions: u64,
     pub resets: u64,
+    /// Number of partitions in which the connections of a running node were refused.
+    pub refusals: u64,
     /// Number of times that a disk was slowed down.
     pub disks: u64,
     pub failed_syncs: u64,
@@ -116,7 +118,7 @@ impl Coverage {
     }
 
     /// The counters by name.
-    pub(crate) fn list(&self) -> [(&'static str, u64); 42] {
+    pub(crate) fn list(&self) -> [(&'static str, u64); 43] {
         [
             ("execs", self.execs),
             ("scripts", self.scripts),
@@ -135,6 +137,7 @@ impl Coverage {
             ("pauses", self.pauses),
             ("partitions", self.partitions),
             ("resets", self.resets),
+            ("refusals", self.refusals),
             ("disks", self.disks),
             ("failed-syncs", self.failed_syncs),
             ("jumps", self.clock_jumps),

@@ -353,7 +353,8 @@ impl Faults {
             .map(|n| n.id)
             .filter(|o| *o != id)
             .collect();
-        let kind = self.rng.random_range(0..4);
+        let kind = self.rng.random_range(0..6);
+        world.coverage.refusals += u64::from(kind >= 4);
         world
             .trace
             .record(|| format!("fault: node {id}: cut off, kind {kind}"));
@@ -370,16 +371,21 @@ impl Faults {
                 // Only incoming traffic is blocked.
                 2 => world.net.cut(*other, id),
                 // Only the link to one other node is cut, so the third node can still reach both.
-                _ if i == 0 => {
+                3 if i == 0 => {
                     world.net.cut(id, *other);
                     world.net.cut(*other, id);
                 }
+                // The node seems to have exited, to all others or to one, but still has clients.
+                4 => world.net.refuse(id, *other),
+                5 if i == 0 => world.net.refuse(id, *other),
                 _ => {}
             }
         }
 
         match self.rng.random_range(0..4) {
             0 => self.heal_in(5000..9000),
+            // The leader's messages then race with an early election.
+            1 if kind >= 4 => self.heal_in(30..200),
             _ => self.heal_in(100..3000),
         }
     }
@@ -456,13 +462,19 @@ impl Faults {
         self.has_cut_exposed |= is_exposed;
         world.coverage.partitions += 1;
         let id = world.nodes[index].id;
+        let is_refused: bool = self.rng.random();
+        world.coverage.refusals += u64::from(is_refused);
         world
             .trace
-            .record(|| format!("fault: node {id} leads and is cut off"));
+            .record(|| format!("fault: node {id} leads and is cut off, refused: {is_refused}"));
 
         for other in world.nodes.iter().map(|n| n.id).filter(|o| *o != id) {
-            world.net.cut(id, other);
-            world.net.cut(other, id);
+            if is_refused {
+                world.net.refuse(id, other);
+            } else {
+                world.net.cut(id, other);
+                world.net.cut(other, id);
+            }
         }
         self.heal_in(1200..3000);
         self.deposed = self.rng.random::<bool>().then_some(id);

@@ -166,5 +166,8 @@ impl Invariants {
             &mut world.coverage,
             &mut world.violations,
         );
+        world
+            .violations
+            .extend(self.election.outlasting_lease.clone());
     }
 }

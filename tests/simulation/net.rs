@@ -1,4 +1,4 @@
-//! The simulated network, whose connections can be delayed, partitioned and reset.
+//! The simulated network, whose connections can be delayed, partitioned, reset and refused.
 //!
 //! Invariants: as with TCP, bytes arrive once and in order, or their connection breaks
 //! (`duplicates.rs` replays whole connections). Data that is sent over a cut link is delivered when
@@ -45,6 +45,8 @@ pub(crate) struct Inner {
     pub replays: Replays,
     /// The links that are cut, as (source, destination).
     cut: BTreeSet<(u64, u64)>,
+    /// The links on which a firewall refuses connections, as (source, destination).
+    refused: BTreeSet<(u64, u64)>,
     /// The minimum and maximum time that written data takes to arrive, in microseconds.
     delay_us: (u64, u64),
     /// The additional delay of long links, by (source, destination).
@@ -142,6 +144,7 @@ impl Net {
             trace,
             replays: Replays::default(),
             cut: BTreeSet::new(),
+            refused: BTreeSet::new(),
             delay_us: (200, 1500),
             distances: BTreeMap::new(),
             loss: 0,
@@ -158,6 +161,20 @@ impl Net {
         self.0.lock().cut.insert((from, to));
     }
 
+    /// Resets the connections between two hosts and refuses new ones, as a firewall can. To each
+    /// host, the other's process seems to have exited.
+    pub(crate) fn refuse(&self, a: u64, b: u64) {
+        let links = [(a, b), (b, a)];
+        self.0.lock().refused.extend(links);
+        for pipe in self.pipes() {
+            let mut pipe = pipe.lock();
+            if links.contains(&(pipe.from, pipe.to)) {
+                pipe.broken = true;
+                pipe.wake();
+            }
+        }
+    }
+
     /// Permanently adds a delay to a link in one direction.
     pub(crate) fn set_distance(&self, from: u64, to: u64, delay: Duration) {
         self.0.lock().distances.insert((from, to), delay);
@@ -168,6 +185,7 @@ impl Net {
         let pipes = {
             let mut inner = self.0.lock();
             inner.cut.clear();
+            inner.refused.clear();
             inner.delay_us = (200, 1500);
             inner.loss = 0;
             inner.pipes.clone()
@@ -309,6 +327,9 @@ impl Net {
                 return Err(io::ErrorKind::TimedOut.into());
             }
             tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+        if self.0.lock().refused.contains(&(from, to)) {
+            return Err(io::ErrorKind::ConnectionRefused.into());
         }
         Ok(self.pair(from, to))
     }

@@ -1,4 +1,5 @@
-//! Election safety: a term has at most one leader.
+//! Election safety: a term has at most one leader, and no node holds a valid lease once another has
+//! won a later term.
 
 use std::collections::BTreeMap;
 
@@ -13,6 +14,9 @@ use crate::trace::Trace;
 #[derive(Default)]
 pub(super) struct Election {
     leaders: BTreeMap<u64, u64>,
+    /// The first lease that outlasted an election. It is reported only at the end of a run, so that
+    /// the clients can still show a stale read.
+    pub outlasting_lease: Option<String>,
 }
 
 impl Election {
@@ -54,6 +58,22 @@ impl Election {
                 )),
                 Some(_) => {}
             }
+        }
+        self.check_leases(nodes);
+    }
+
+    fn check_leases(&mut self, nodes: &[RunningNode]) {
+        let Some((newest_term, leader)) = self.leaders.last_key_value() else {
+            return;
+        };
+        let is_stale = |n: &&RunningNode| n.id != *leader && n.handles.server.engine.lease_valid();
+        if let Some(node) = nodes.iter().find(is_stale) {
+            self.outlasting_lease.get_or_insert_with(|| {
+                format!(
+                    "lease: node {} holds a lease after node {leader} has won term {newest_term}",
+                    node.id
+                )
+            });
         }
     }
 }
