@@ -21,6 +21,8 @@ use crate::lock_times::{self, Cause};
 use crate::slices::{self, Pacer, Slice};
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
+/// Replaces [`CHECK_INTERVAL`] while the allocated bytes do not change.
+const STEADY_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const SLICE_STEPS_MAX: usize = 20_000;
 /// A defragmentation pass starts when the allocator's unused space has grown by both this many
 /// bytes and `WASTE_PERCENT_MIN` percent of the allocated bytes.
@@ -59,12 +61,21 @@ fn watch(engine: &Weak<Engine>) -> tikv_jemalloc_ctl::Result<()> {
     // Bytes of unused space that an earlier pass could not reclaim. They must not trigger another
     // pass.
     let mut unreclaimable = 0;
+    let mut last_allocated = 0;
+    let mut interval = CHECK_INTERVAL;
     while engine.strong_count() > 0 {
-        thread::sleep(CHECK_INTERVAL);
+        thread::sleep(interval);
         let (allocated, waste) = measure()?;
+        let is_steady = allocated.abs_diff(last_allocated) < memory::STEP;
+        last_allocated = allocated;
+        interval = CHECK_INTERVAL;
+
         unreclaimable = waste.min(unreclaimable);
         let tolerated = WASTE_BYTES_MIN.max(allocated / 100 * WASTE_PERCENT_MIN);
         if waste < unreclaimable + tolerated {
+            if is_steady {
+                interval = STEADY_CHECK_INTERVAL;
+            }
             continue;
         }
 

@@ -6,11 +6,12 @@
 //! which it can close the connections of a hung node. If the gateway exits, the connections stay
 //! open.
 
+use std::net::TcpStream;
 use std::os::fd::OwnedFd;
 use std::time::Duration;
 
 use tokio::io::AsyncWriteExt;
-use tokio::net::{TcpStream, UnixListener, UnixStream};
+use tokio::net::{UnixListener, UnixStream};
 use tokio::sync::mpsc;
 
 use pontoon_net::fd_passing;
@@ -86,7 +87,7 @@ async fn serve_gateway(mut gateway: UnixStream, pool: Pool) {
 }
 
 fn to_tcp_stream(socket: OwnedFd) -> std::io::Result<(TcpStream, std::net::SocketAddr)> {
-    let tcp = std::net::TcpStream::from(socket);
+    let tcp = TcpStream::from(socket);
     let addr = tcp.peer_addr()?;
-    Ok((TcpStream::from_std(tcp)?, addr))
+    Ok((tcp, addr))
 }

@@ -28,7 +28,7 @@ use pontoon_net::socket::{Metered, Registration, tune};
 use pontoon_net::tls::Identity;
 use pontoon_net::tls::proxy;
 use pontoon_net::transport::Relayed;
-use pontoon_net::transport::{Stream, rehome};
+use pontoon_net::transport::Stream;
 
 pub use self::shard_sessions::shard_receiver;
 use super::conn::Conn;
@@ -51,15 +51,19 @@ const REFUSAL_TIMEOUT: Duration = Duration::from_secs(1);
 /// Counts an open client socket toward the open file limit until it is dropped.
 pub type ConnectionPermit = OwnedSemaphorePermit;
 
+/// A non-blocking socket that belongs to no runtime yet, so that the thread which serves it can
+/// register it with its own.
+type Socket = std::net::TcpStream;
+
 /// Work for a thread that serves connections.
 pub enum Job {
     /// A TLS client. It has a gateway permit if a gateway passed its socket here.
     Client(
-        TcpStream,
+        Socket,
         SocketAddr,
         (ConnectionPermit, Option<GatewayPermit>),
     ),
-    Plain(TcpStream, SocketAddr, ConnectionPermit),
+    Plain(Socket, SocketAddr, ConnectionPermit),
     Relayed(Box<Relayed>),
     /// A background task; see [`Pool::run`].
     Task(Pin<Box<dyn Future<Output = ()> + Send>>),
@@ -160,7 +164,7 @@ impl Pool {
     /// Accepts clients on a listener until the task is dropped.
     pub async fn accept(self, listener: TcpListener, plain: bool) {
         while let Some(permit) = self.acquire_permit().await {
-            match listener.accept().await {
+            match accept(&listener).await {
                 Ok((tcp, addr)) if plain => assign(&self, Job::Plain(tcp, addr, permit)),
                 Ok((tcp, addr)) => assign(&self, Job::Client(tcp, addr, (permit, None))),
                 Err(e) => {
@@ -170,6 +174,11 @@ impl Pool {
             }
         }
     }
+}
+
+async fn accept(listener: &TcpListener) -> std::io::Result<(Socket, SocketAddr)> {
+    let (tcp, addr) = listener.accept().await?;
+    Ok((tcp.into_std()?, addr))
 }
 
 /// Starts the threads of a pool. Without `tls`, the threads serve only unencrypted clients.
@@ -342,6 +351,9 @@ async fn run_worker(
 }
 
 /// Serves a job. A connection keeps its permits until the kernel has delivered its last reply.
+///
+/// The futures are boxed, because this one is copied several times and would be as large as the
+/// largest.
 async fn serve(
     job: Job,
     server: Arc<Server>,
@@ -355,7 +367,7 @@ async fn serve(
                 return;
             }
             let origin = Origin::piped(addr, dropin::unix_address(&server).unwrap_or_default());
-            admit(stream, origin, server).await;
+            Box::pin(admit(stream, origin, server)).await;
         }
         Job::Early(client, _permit) => {
             let sockets = Registration::open();
@@ -370,12 +382,16 @@ async fn serve(
                 addr,
             } = *relayed;
             let sockets = Registration::open();
-            sockets.scope(serve_peer(stream, from, addr, server)).await;
+            sockets
+                .scope(Box::pin(serve_peer(stream, from, addr, server)))
+                .await;
             sockets.close().await;
         }
         Job::Plain(tcp, addr, _permit) => {
             let sockets = Registration::open();
-            sockets.scope(serve_plain(tcp, addr, server)).await;
+            sockets
+                .scope(Box::pin(serve_plain(tcp, addr, server)))
+                .await;
             sockets.close().await;
         }
         Job::Client(tcp, addr, permits) => {
@@ -385,7 +401,14 @@ async fn serve(
             let sockets = Registration::open();
             let is_guest = permits.1.as_ref().is_some_and(GatewayPermit::is_guest);
             sockets
-                .scope(serve_tls(tcp, addr, is_guest, server, tls, &handshakes))
+                .scope(Box::pin(serve_tls(
+                    tcp,
+                    addr,
+                    is_guest,
+                    server,
+                    tls,
+                    &handshakes,
+                )))
                 .await;
             sockets.close().await;
         }
@@ -394,10 +417,11 @@ async fn serve(
 
 /// Returns whether a socket was moved to the calling thread, and logs the error otherwise.
 pub(crate) fn is_moved(rehomed: std::io::Result<()>) -> bool {
-    let warn = |error: &std::io::Error| {
-        tracing::warn!(%error, "connection dropped: cannot move its socket to an I/O thread");
-    };
-    rehomed.inspect_err(warn).is_ok()
+    rehomed.inspect_err(warn_unmoved).is_ok()
+}
+
+fn warn_unmoved(error: &std::io::Error) {
+    tracing::warn!(%error, "connection dropped: cannot move its socket to an I/O thread");
 }
 
 /// Serves a session from the peer port.
@@ -455,10 +479,15 @@ impl Origin {
     }
 }
 
-async fn serve_plain(mut tcp: TcpStream, addr: SocketAddr, server: Arc<Server>) {
-    if !is_moved(rehome(&mut tcp)) {
+/// Registers a socket with the calling thread's runtime.
+fn register(socket: Socket) -> Option<TcpStream> {
+    TcpStream::from_std(socket).inspect_err(warn_unmoved).ok()
+}
+
+async fn serve_plain(socket: Socket, addr: SocketAddr, server: Arc<Server>) {
+    let Some(tcp) = register(socket) else {
         return;
-    }
+    };
     if !server.allows_address(addr.ip()) {
         return tracing::debug!(%addr, "connection refused: not on the allow-list");
     }
@@ -469,16 +498,16 @@ async fn serve_plain(mut tcp: TcpStream, addr: SocketAddr, server: Arc<Server>) 
 }
 
 async fn serve_tls(
-    mut tcp: TcpStream,
+    socket: Socket,
     mut addr: SocketAddr,
     is_guest: bool,
     server: Arc<Server>,
     tls: TlsAcceptor,
     handshakes: &Semaphore,
 ) {
-    if !is_moved(rehome(&mut tcp)) {
+    let Some(mut tcp) = register(socket) else {
         return;
-    }
+    };
     let timeout = Duration::from_secs(HANDSHAKE_SECONDS_MAX);
 
     // A gateway first sends the client's address, which the allow-list check needs.
@@ -808,7 +837,7 @@ mod tests {
             let mut client = TcpStream::connect(at).await.unwrap();
             let (tcp, addr) = listener.accept().await.unwrap();
             let permit = sockets().try_acquire_owned().unwrap();
-            let job = Job::Client(tcp, addr, (permit, None));
+            let job = Job::Client(tcp.into_std().unwrap(), addr, (permit, None));
 
             let handshakes = Arc::new(Semaphore::new(1));
             let served = serve(job, server(|_| {}), Some(tls), handshakes.clone());

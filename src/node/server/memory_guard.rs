@@ -25,6 +25,9 @@ use crate::clients::footprint::CONNECTION_BYTES;
 use crate::clients::{Client, Clients};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// The interval while memory is plentiful and its use does not change. Connections that take much
+/// of it wake the guard themselves.
+const STEADY_POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Maximum time that the guard waits, before it closes clients, for memory to be freed by sending
 /// replies and by writing the store's backlog. Connections run no requests meanwhile.
 const DRAIN_TIMEOUT: Duration = Duration::from_millis(100);
@@ -69,8 +72,10 @@ pub(crate) async fn run(server: Weak<Server>) {
     sockets::start(server.clone());
 
     let mut data_limit = DataLimit::default();
+    let mut interval = POLL_INTERVAL;
     loop {
-        let round = Round::next(POLL_INTERVAL).await;
+        let headroom = pressure::headroom();
+        let round = Round::next(interval).await;
         let Some(server) = server.upgrade() else {
             return;
         };
@@ -80,6 +85,13 @@ pub(crate) async fn run(server: Weak<Server>) {
             shed_clients(&server, &round).await;
         }
         data_limit.update(&server).await;
+
+        let is_steady = pressure::headroom().abs_diff(headroom) < STEP;
+        interval = if is_steady && pressure::is_far_from_limits() {
+            STEADY_POLL_INTERVAL
+        } else {
+            POLL_INTERVAL
+        };
     }
 }
 

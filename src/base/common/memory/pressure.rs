@@ -129,6 +129,11 @@ pub fn headroom() -> usize {
     ceiling.saturating_sub(RESIDENT.load(Relaxed))
 }
 
+/// Whether so much memory was free at the last measurement that the next is not urgent.
+pub fn is_far_from_limits() -> bool {
+    headroom() > NEAR_LIMIT_BYTES
+}
+
 /// Whether fewer than `MARGIN` bytes are left below the process's memory limit.
 pub fn is_low() -> bool {
     headroom() < MARGIN

@@ -71,9 +71,15 @@ impl Guard {
     fn run(mut self) {
         while self.server.strong_count() > 0 {
             let flood_interval = self.flood_interval();
-            let has_written = self
-                .watcher
-                .wait(flood_interval.unwrap_or(POLL_INTERVAL_MAX));
+            let is_calm = sockets::queued() <= STEP && pressure::is_far_from_limits();
+            let interval = match flood_interval {
+                Some(interval) => interval,
+                None if is_calm => {
+                    FULL_MEASUREMENT_INTERVAL.saturating_sub(self.all_measured_at.elapsed())
+                }
+                None => POLL_INTERVAL_MAX,
+            };
+            let has_written = self.watcher.wait(interval);
             let is_due = self.all_measured_at.elapsed() >= FULL_MEASUREMENT_INTERVAL;
             if is_due || flood_interval.is_some() {
                 self.read_cgroups();
