@@ -21,8 +21,8 @@ pub struct Text {
 }
 
 impl Text {
-    /// The buffer's size in bytes, enough for any integer or double that this module formats.
-    const LEN_MAX: usize = 40;
+    /// The buffer's size in bytes, enough for any number or stream ID that this module formats.
+    const LEN_MAX: usize = 41;
 
     fn new() -> Self {
         Self {
@@ -114,6 +114,18 @@ pub fn parse_u64(text: &[u8]) -> Option<u64> {
 /// Formats an integer in decimal.
 pub fn format_i64(value: i64) -> Text {
     Text::of(itoa::Buffer::new().format(value).as_bytes())
+}
+
+pub fn format_u64(value: u64) -> Text {
+    Text::of(itoa::Buffer::new().format(value).as_bytes())
+}
+
+/// Formats a stream ID as `ms-seq`. The upper half of `id` is the timestamp.
+pub fn format_stream_id(id: u128) -> Text {
+    let mut text = format_u64((id >> 64) as u64);
+    text.push(b"-");
+    text.push(itoa::Buffer::new().format(id as u64).as_bytes());
+    text
 }
 
 /// Parses a double like C's `strtod`: decimal, hexadecimal (`0x1.8p3`), or `inf` and `infinity` in

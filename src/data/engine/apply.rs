@@ -442,7 +442,11 @@ impl EngineState {
 
         loop {
             group.clear();
-            for mutation in reader.by_ref().take(PREFETCH_LEN) {
+            // A mutation that starts a run is the last of its group, and reads the rest itself.
+            while group.len() < PREFETCH_LEN
+                && !group.last().is_some_and(|last| reader.continues(last))
+                && let Some(mutation) = reader.next()
+            {
                 group.push(mutation?);
             }
             let Some(first) = group.first() else {
@@ -455,7 +459,7 @@ impl EngineState {
                 .filter_map(|mutation| key_in(first_db, mutation));
             hints.prefetch(&self.ks, first_db, keys);
 
-            for mutation in &group {
+            for (position, mutation) in (1..).zip(&group) {
                 if let Some(key) = key_in(first_db, mutation) {
                     hints.use_next(&mut self.ks, key);
                 }
@@ -468,7 +472,8 @@ impl EngineState {
                     self.record_access(db, key);
                     previous_key = Some((db, key));
                 }
-                self.apply_mutation(mutation, effects)?;
+                let starts_run = position == group.len() && reader.continues(mutation);
+                self.apply_mutation(mutation, starts_run.then_some(&mut reader), effects)?;
             }
         }
     }
@@ -481,9 +486,11 @@ impl EngineState {
         evict::record_replicated_use(&mut self.ks, (db, key), now_ms, eviction, &mut self.rng);
     }
 
-    fn apply_mutation(
+    /// Applies a mutation, and the `rest` of the run that it starts, if any.
+    fn apply_mutation<'m>(
         &mut self,
-        mutation: &Mutation<'_>,
+        mutation: &Mutation<'m>,
+        rest: Option<&mut Reader<'m>>,
         effects: &mut Effects,
     ) -> Result<(), ApplyError> {
         match *mutation {
@@ -507,7 +514,13 @@ impl EngineState {
         if tiering::has_tiered_rows(&self.ks) {
             self.make_room_to_replay(mutation);
         }
-        let applied = self.ks.mutate(mutation, effects);
+        let applied = match rest {
+            Some(rest) => {
+                self.ks
+                    .mutate_run(mutation, &mut |_| rest.next_in_run(mutation), effects)
+            }
+            None => self.ks.mutate(mutation, effects),
+        };
         // When a test has injected a bug, ignore failed mutations. Stopping the node would hide the
         // bug's effect on the data.
         if !pontoon_common::fault_injection::any() {

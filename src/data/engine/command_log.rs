@@ -10,6 +10,7 @@ use std::sync::Arc;
 use crate::EngineState;
 use crate::command::propagate::append::{Appended, Format};
 use crate::durability::{self, Durability};
+use crate::limits::DEFERRED_BYTES_MAX;
 
 /// Where the commands go. The log deals with its own failures.
 pub trait CommandLog: Send + Sync {
@@ -88,7 +89,12 @@ pub fn queue_pending(state: &mut EngineState) {
     let Logging { log, pending, .. } = &mut state.logging;
     let has_news = !pending.bytes.is_empty() || pending.ends_in_gap;
     if let Some(log) = log.as_ref().filter(|_| has_news) {
-        log.queue(std::mem::take(pending));
+        let queued = std::mem::take(pending);
+        // Under load, the next batch has about as many commands.
+        if queued.bytes.len() <= DEFERRED_BYTES_MAX {
+            pending.bytes.reserve(queued.bytes.len());
+        }
+        log.queue(queued);
     }
 }
 
@@ -97,8 +103,15 @@ pub(crate) fn add_recorded(state: &mut EngineState, atomic: bool) {
     // Without a mutation, the commands have changed nothing, and no batch would write them.
     if is_on(state) && !state.pending.is_empty() {
         let logging = &mut state.logging;
-        let ops = state.record.ops();
-        logging.pending.add(ops, atomic, &logging.format);
+        let format = &logging.format;
+        let record = &mut state.record;
+        if record.has_replicas() {
+            logging.pending.add(&record.commands, atomic, format);
+        } else {
+            logging
+                .pending
+                .add_or_take(&mut record.commands, atomic, format);
+        }
     }
 }
 

@@ -1,13 +1,9 @@
 //! Records executed commands for the replication stream: see [`crate::command::propagate`].
 
-use pontoon_keyspace::KeyRef;
-use pontoon_keyspace::clock_offset::ClockOffset;
-use pontoon_keyspace::mutation::codec::Reader;
-
 use super::state::EngineState;
 use crate::command::Args;
 use crate::command::batch::{Event, Savepoint};
-use crate::command::propagate::Done;
+use crate::command::propagate::Executed;
 use crate::command::table::{Flags, Spec};
 use crate::command_log;
 
@@ -27,7 +23,7 @@ impl EngineState {
     /// Queues the commands recorded since the last call, to be sent to Redis replicas after the
     /// commit. If `atomic` is set, several commands are wrapped in MULTI and EXEC.
     pub fn propagate_recorded(&mut self, atomic: bool) {
-        if self.record.is_empty() {
+        if self.record.commands.is_empty() {
             return;
         }
         command_log::add_recorded(self, atomic);
@@ -47,29 +43,19 @@ pub fn record_command(
     reply: &[u8],
 ) {
     let bytes = state.pending.mutations.bytes();
-    let changes = bytes.get(mark.mutations..).unwrap_or_default();
-    if changes.is_empty() && spec.has(Flags::READONLY) && state.record.is_untouched() {
+    let mutations = bytes.get(mark.mutations..).unwrap_or_default();
+    if mutations.is_empty() && spec.has(Flags::READONLY) && state.record.is_untouched() {
         return;
     }
 
-    let first = args.get(1).and_then(|key| state.ks.key(db, key));
-    let stream_len = match first {
-        Some(KeyRef::Entry(entry)) => entry.value().as_stream().map_or(0, |stream| stream.len()),
-        _ => 0,
-    };
-
-    let offset = ClockOffset::of(&state.ks);
-    let changes = Reader::new(changes).map_while(Result::ok);
-    let done = Done {
+    state.record.add_command(Executed {
         spec,
         args,
         db,
-        changes: changes.map(|m| offset.mutation_to_cluster(m)).collect(),
+        mutations,
+        is_volatile: state.pending.is_volatile(),
         reply,
-        unlink_expired: state.settings.is_on("lazyfree-lazy-expire"),
-        unlink_replaced: state.settings.is_on("lazyfree-lazy-server-del"),
-        stream_len,
-        expire_at: first.map_or(0, |entry| offset.to_cluster(entry.expire_at())),
-    };
-    state.record.add_command(&done);
+        keyspace: &state.ks,
+        settings: &state.settings,
+    });
 }

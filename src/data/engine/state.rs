@@ -346,7 +346,9 @@ impl EngineState {
     pub fn savepoint(&self) -> Savepoint {
         Savepoint {
             appended: self.logging.pending.bytes.len(),
-            ..self.pending.mark(self.ks.next_gen(), self.record.len())
+            ..self
+                .pending
+                .mark(self.ks.next_gen(), self.record.commands.len())
         }
     }
 
@@ -382,7 +384,7 @@ impl EngineState {
         }
         self.pending.mutations.truncate(savepoint.mutations);
         self.pending.events.truncate(savepoint.events);
-        self.record.truncate(savepoint.said);
+        self.record.commands.truncate(savepoint.said);
         self.logging.pending.truncate(savepoint.appended);
         self.pending.count = savepoint.count;
         if Locks::of(&self.ks).is_tentative {

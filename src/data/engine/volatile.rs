@@ -12,7 +12,7 @@ use std::time::Duration;
 use pontoon_common::write_batch;
 use pontoon_keyspace::mutation::{Mutation, version};
 use pontoon_keyspace::system::Table;
-use pontoon_keyspace::{Garbage, digest};
+use pontoon_keyspace::{Garbage, digest, lazyfree};
 
 use crate::command_log::{self, LogWrite};
 use crate::{Engine, EngineState, Proposal, proposers, sweeper};
@@ -21,6 +21,9 @@ use crate::{Engine, EngineState, Proposal, proposers, sweeper};
 const TERM: u64 = 1;
 /// The interval of periodic work, such as deleting expired keys.
 const TICK_INTERVAL: Duration = Duration::from_millis(100);
+
+/// The most bytes of old values that a client thread frees itself.
+const FREED_BYTES_MAX: usize = 256 * 1024;
 
 /// Commits an engine's batches in memory.
 #[derive(Clone)]
@@ -139,7 +142,8 @@ impl Committer {
             .apply(index, TERM, payload)
             .expect("an engine can apply its own proposal");
 
-        if !applied.garbage.is_empty() {
+        // Waking another thread costs more than freeing what a typical batch has replaced.
+        if applied.garbage.objects() > 0 || lazyfree::bytes(&applied.garbage) > FREED_BYTES_MAX {
             core.freed.add(applied.garbage.objects());
             let _ = self.garbage.send(applied.garbage);
         }

@@ -4,10 +4,10 @@
 //! together. It also records, in [`Effects`], the rows to write to the store and how to undo the
 //! mutation.
 
-use pontoon_common::write_batch::{RowOp, WriteBatch};
+use pontoon_common::write_batch::{self, RowOp, WriteBatch};
 
 use crate::mutation::Mutation;
-use crate::types::{Hash, List, Set, Small, Str, Stream, ZSet};
+use crate::types::{Small, Str, Stream};
 
 use super::entries::Contents;
 use super::rows;
@@ -15,7 +15,7 @@ use super::strings::ByteString;
 use super::tiering::sweep;
 use super::undo::Undo;
 use super::value::{Coll, Entry, STR_ROW_MAX, Value};
-use super::{Effects, KeyRef, Keyspace};
+use super::{Effects, KeyRef, Keyspace, Rest};
 
 /// The fewest bytes that the row of a new key adds to a batch.
 const KEY_ROW_LEN_MIN: usize = 16;
@@ -48,6 +48,11 @@ fn diverged(operation: &'static str, mutation: &Mutation<'_>) -> Diverged {
     }
 }
 
+/// The change itself that [`Keyspace::apply_as`] makes.
+pub(crate) trait Apply: FnOnce(&mut Keyspace, &mut Effects) -> Result<(), Diverged> {}
+
+impl<F: FnOnce(&mut Keyspace, &mut Effects) -> Result<(), Diverged>> Apply for F {}
+
 impl Keyspace {
     /// Applies one mutation. An error means that this node's data has diverged; nothing was
     /// changed.
@@ -56,39 +61,68 @@ impl Keyspace {
         mutation: &Mutation<'_>,
         effects: &mut Effects,
     ) -> Result<(), Diverged> {
-        if self.usage.observes_changes() {
-            return self.apply_observed(mutation, effects);
-        }
-        self.apply_unobserved(mutation, effects)
+        self.apply_as(mutation, effects, |keyspace, effects| {
+            keyspace.dispatch(mutation, effects)
+        })
     }
 
-    pub(crate) fn apply_unobserved(
+    /// Applies `first`, which [`Mutation::changes_one_element`], and then the mutations of the same
+    /// kind and key that `rest` returns. That is faster than applying them one by one.
+    ///
+    /// # Errors
+    /// Fails like [`Self::mutate`], but the mutations before the failed one stay applied.
+    pub fn mutate_run<'m>(
         &mut self,
-        mutation: &Mutation<'_>,
+        first: &Mutation<'m>,
+        rest: Rest<'_, 'm>,
         effects: &mut Effects,
     ) -> Result<(), Diverged> {
-        if self.system.has_tiered_rows {
-            return self.apply_tiered(mutation, effects);
-        }
-
-        self.dispatch(mutation, effects)?;
-        self.delete_stale_deltas(mutation, effects);
-        Ok(())
+        self.apply_as(first, effects, |keyspace, effects| {
+            keyspace
+                .apply_run(first, rest, effects)
+                .ok_or_else(|| diverged("collection", first))
+        })
     }
 
+    /// Lets `apply` change the keys that `mutation` names, and does what eviction, tiering and the
+    /// store need before and after such a mutation.
     #[inline]
-    pub(crate) fn dispatch(
+    pub(crate) fn apply_as(
         &mut self,
         mutation: &Mutation<'_>,
         effects: &mut Effects,
+        apply: impl Apply,
     ) -> Result<(), Diverged> {
-        use Mutation::*;
         if let Some((db, _)) = mutation.key()
             && !self.ensure_database(db)
         {
             return Err(diverged("unknown database", mutation));
         }
 
+        if self.usage.observes_changes() {
+            return self.apply_observed(mutation, effects, apply);
+        }
+        self.apply_unobserved(mutation, effects, apply)
+    }
+
+    #[inline]
+    pub(crate) fn apply_unobserved(
+        &mut self,
+        mutation: &Mutation<'_>,
+        effects: &mut Effects,
+        apply: impl Apply,
+    ) -> Result<(), Diverged> {
+        if self.system.has_tiered_rows {
+            return self.apply_tiered(mutation, effects, apply);
+        }
+
+        apply(self, effects)?;
+        self.delete_stale_deltas(mutation, effects);
+        Ok(())
+    }
+
+    fn dispatch(&mut self, mutation: &Mutation<'_>, effects: &mut Effects) -> Result<(), Diverged> {
+        use Mutation::*;
         match *mutation {
             StrSet {
                 db,
@@ -164,76 +198,21 @@ impl Keyspace {
                     .update_system_entry(table, name, None, effects)
                     .ok_or_else(|| diverged("system table entry", mutation));
             }
-            HashSet {
-                db,
-                key,
-                field,
-                value,
-            } => {
-                let empty = |generation| Value::Hash(Box::new(Coll::new(generation, Hash::new())));
-                let step = |keyspace: &mut Self, effects: &mut Effects| {
-                    keyspace.update_hash_field(db, key, field, Some(value), effects)
-                };
+            HashSet { .. }
+            | HashDel { .. }
+            | SetAdd { .. }
+            | SetDel { .. }
+            | ZSetAdd { .. }
+            | ZSetDel { .. }
+            | ListPush { .. } => {
                 return self
-                    .add_element(db, key, empty, effects, step)
-                    .ok_or_else(|| diverged("hash", mutation));
-            }
-            HashDel { db, key, field } => {
-                self.update_hash_field(db, key, field, None, effects)
-                    .ok_or_else(|| diverged("hash", mutation))?;
-                self.drop_if_empty(db, key, effects);
+                    .apply_run(mutation, &mut |_| None, effects)
+                    .ok_or_else(|| diverged("collection", mutation));
             }
             HashExpire { db, key, field, at } => {
                 return self
                     .expire_hash_field(db, key, field, at, effects)
                     .ok_or_else(|| diverged("field expiry", mutation));
-            }
-            SetAdd { db, key, member } => {
-                let empty = |generation| Value::Set(Box::new(Coll::new(generation, Set::new())));
-                let step = |keyspace: &mut Self, effects: &mut Effects| {
-                    keyspace.update_set_member(db, key, member, true, effects)
-                };
-                return self
-                    .add_element(db, key, empty, effects, step)
-                    .ok_or_else(|| diverged("set", mutation));
-            }
-            SetDel { db, key, member } => {
-                self.update_set_member(db, key, member, false, effects)
-                    .ok_or_else(|| diverged("set", mutation))?;
-                self.drop_if_empty(db, key, effects);
-            }
-            ZSetAdd {
-                db,
-                key,
-                member,
-                score,
-            } => {
-                let empty = |generation| Value::ZSet(Box::new(Coll::new(generation, ZSet::new())));
-                let step = |keyspace: &mut Self, effects: &mut Effects| {
-                    keyspace.update_zset_member(db, key, member, Some(score), effects)
-                };
-                return self
-                    .add_element(db, key, empty, effects, step)
-                    .ok_or_else(|| diverged("sorted set", mutation));
-            }
-            ZSetDel { db, key, member } => {
-                self.update_zset_member(db, key, member, None, effects)
-                    .ok_or_else(|| diverged("sorted set", mutation))?;
-                self.drop_if_empty(db, key, effects);
-            }
-            ListPush {
-                db,
-                key,
-                front,
-                value,
-            } => {
-                let empty = |generation| Value::List(Box::new(Coll::new(generation, List::new())));
-                let step = |keyspace: &mut Self, effects: &mut Effects| {
-                    keyspace.list_push(db, key, front, value, effects)
-                };
-                return self
-                    .add_element(db, key, empty, effects, step)
-                    .ok_or_else(|| diverged("list", mutation));
             }
             ListPop {
                 db,
@@ -242,9 +221,10 @@ impl Keyspace {
                 count,
             } => {
                 let count = usize::try_from(count).map_err(|_| diverged("list", mutation))?;
-                self.list_pop(db, key, front, count, effects)
-                    .ok_or_else(|| diverged("list", mutation))?;
-                self.drop_if_empty(db, key, effects);
+                let left = self.list_pop(db, key, front, count, effects);
+                if left.ok_or_else(|| diverged("list", mutation))? == 0 {
+                    self.delete_emptied(db, key, effects);
+                }
             }
             ListSet {
                 db,
@@ -270,9 +250,10 @@ impl Keyspace {
             }
             ListRemove { db, key, index } => {
                 let index = usize::try_from(index).map_err(|_| diverged("list", mutation))?;
-                self.list_remove(db, key, index, effects)
-                    .ok_or_else(|| diverged("list", mutation))?;
-                self.drop_if_empty(db, key, effects);
+                let left = self.list_remove(db, key, index, effects);
+                if left.ok_or_else(|| diverged("list", mutation))? == 0 {
+                    self.delete_emptied(db, key, effects);
+                }
             }
             StreamAdd { .. }
             | StreamDel { .. }
@@ -289,10 +270,10 @@ impl Keyspace {
                     db, key, id: 1.., ..
                 }
                 | StreamSet { db, key, .. } = *mutation
+                    && self.key(db, key).is_none()
                 {
-                    let empty =
-                        |generation| Value::Stream(Box::new(Coll::new(generation, Stream::new())));
-                    self.create_if_absent(db, key, empty, effects);
+                    let stream = Coll::new(self.new_generation(), Stream::new());
+                    self.create(db, key, Value::Stream(Box::new(stream)), effects);
                 }
                 return self
                     .update_stream(mutation, effects)
@@ -339,48 +320,6 @@ impl Keyspace {
         Ok(())
     }
 
-    /// Adds an element to a collection by calling `step`. If that fails, creates the missing
-    /// collection and calls `step` again, so `step` must change nothing when it fails. The key
-    /// nearly always exists, so this order saves a lookup.
-    fn add_element(
-        &mut self,
-        db: u32,
-        key: &[u8],
-        empty: impl FnOnce(u64) -> Value,
-        effects: &mut Effects,
-        step: impl Fn(&mut Self, &mut Effects) -> Option<()>,
-    ) -> Option<()> {
-        step(self, effects).or_else(|| {
-            self.create_if_absent(db, key, empty, effects);
-            step(self, effects)
-        })
-    }
-
-    /// Creates the key with an empty collection, unless the key exists.
-    fn create_if_absent(
-        &mut self,
-        db: u32,
-        key: &[u8],
-        empty: impl FnOnce(u64) -> Value,
-        effects: &mut Effects,
-    ) {
-        if self.key(db, key).is_some() {
-            return;
-        }
-
-        let generation = self.new_generation();
-        let entry = Box::new(Entry {
-            key: Small::new(key),
-            value: empty(generation),
-            expire_at: 0,
-            access: effects.access,
-        });
-
-        rows::put_key(self.row_slot(db), &entry, &mut effects.rows);
-        self.put_entry(db, entry);
-        Self::retire_entry(db, key, None, effects);
-    }
-
     pub(super) fn new_generation(&mut self) -> u64 {
         let generation = self.next_gen;
         debug_assert_eq!(generation & rows::EXPIRY_BIT, 0);
@@ -388,21 +327,13 @@ impl Keyspace {
         generation
     }
 
-    fn drop_if_empty(&mut self, db: u32, key: &[u8], effects: &mut Effects) {
-        if self
-            .entry_ref(db, key)
-            .is_some_and(|e| e.value().elements() == 0)
-            && let Some(entry) = self.take_entry(db, key)
-        {
-            effects
-                .rows
-                .delete(&rows::key_row(self.dbs[db as usize].slot, key));
-            effects.record_undo(|| Undo::Entry {
-                db,
-                key: entry.key.clone(),
-                entry: Some(entry),
-            });
-        }
+    /// Deletes a collection whose last element has been removed.
+    pub(super) fn delete_emptied(&mut self, db: u32, key: &[u8], effects: &mut Effects) {
+        let entry = self.take_entry(db, key);
+        effects
+            .rows
+            .delete(&rows::key_row(self.dbs[db as usize].slot, key));
+        Self::retire_entry(db, key, entry, effects);
     }
 
     fn delete(&mut self, db: u32, key: &[u8], effects: &mut Effects) -> Option<()> {
@@ -459,6 +390,17 @@ impl Keyspace {
         }
 
         let value = self.new_byte_string(Str::new(value), 0);
+        self.set_value((db, key), value, expire_at, effects);
+    }
+
+    /// Replaces a key of any type, and writes all its rows.
+    pub(super) fn set_value(
+        &mut self,
+        (db, key): (u32, &[u8]),
+        value: Value,
+        expire_at: u64,
+        effects: &mut Effects,
+    ) {
         let entry = Box::new(Entry {
             key: Small::new(key),
             value,
@@ -511,7 +453,7 @@ impl Keyspace {
 
     /// Stores an entry, writes its rows, and returns the entry that it replaced. The new entry
     /// inherits the old one's eviction state (`access`).
-    pub(super) fn replace_entry(
+    fn replace_entry(
         &mut self,
         db: u32,
         mut entry: Box<Entry>,
@@ -723,6 +665,10 @@ impl Keyspace {
     }
 
     fn delete_element_rows(&self, entry: &Entry, batch: &mut WriteBatch) {
+        if write_batch::is_discarding(batch) {
+            return;
+        }
+
         let is_small = matches!(
             entry.value,
             Value::List(_) | Value::Set(_) | Value::Hash(_) | Value::ZSet(_)

@@ -11,7 +11,7 @@ use std::ops::Range;
 use xxhash_rust::xxh3::{Xxh3Default, xxh3_64, xxh3_64_with_seed, xxh3_128};
 
 use super::strings::{ByteString, PIECE_LEN};
-use super::value::{Coll, ElementRows, Entry, STR_ROW_MAX, ValueRef};
+use super::value::{Coll, ElementRows, Entry, FIRST_UNSTORED_GENERATION, STR_ROW_MAX, ValueRef};
 use super::{Keyspace, lists, rows, streams};
 use crate::types::list::Label;
 
@@ -20,10 +20,18 @@ use crate::types::list::Label;
 const COPIED_LEN_MAX: usize = 2048;
 
 impl<T> Coll<T> {
-    /// Updates the sum of the elements' digests: subtracts `old` and adds `new`. Pass 0 for an
-    /// element that does not exist.
-    pub(crate) fn replace_term(&mut self, old: u64, new: u64) {
-        self.sum = self.sum.wrapping_sub(old).wrapping_add(new);
+    /// Adds a digest to the sum of the elements' digests. It is computed only if the value is stored.
+    #[inline]
+    pub(crate) fn add_term(&mut self, term: impl FnOnce(&T) -> u64) {
+        if self.is_stored() {
+            self.sum = self.sum.wrapping_add(term(&self.data));
+        }
+    }
+
+    /// Reverses [`Self::add_term`].
+    #[inline]
+    pub(crate) fn remove_term(&mut self, term: impl FnOnce(&T) -> u64) {
+        self.add_term(|data| term(data).wrapping_neg());
     }
 }
 
@@ -237,10 +245,11 @@ pub(crate) fn zset_element(member: &[u8], score: f64) -> u64 {
 }
 
 /// Stops updating the digests of the databases, which must be empty. A node without a log or a
-/// store has no copy to compare them with.
+/// store has no copy to compare them with, and must discard the rows.
 pub fn stop_maintaining(keyspace: &mut Keyspace) {
     debug_assert!(keyspace.is_empty());
     keyspace.maintains_digest = false;
+    keyspace.next_gen = FIRST_UNSTORED_GENERATION + 1;
 }
 
 /// Returns a key's part of its database's digest, which is 0 unless that `is_maintained`.
@@ -290,6 +299,8 @@ impl Keyspace {
         for (db, totals) in (0..).zip(&mut copy.dbs) {
             totals.digest = self.keys(db).fold(0u128, |sum, stored| {
                 let mut entry = stored.to_entry();
+                // The digest omits the generation, but only a stored value gets a sum.
+                entry.value.set_generation(1);
                 entry.value.recompute_sum();
                 sum.wrapping_add(key(&entry))
             });

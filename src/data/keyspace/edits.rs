@@ -223,17 +223,19 @@ impl Keyspace {
         old: Option<&[u8]>,
     ) -> Option<()> {
         let limits = self.limits;
-        let mut unused = Effects::default();
-
         match self.entry_ref(db, key)?.value() {
             ValueRef::Hash(_) => {
                 self.change_hash(db, key, |hash| Some(hash.set_field(name, old, &limits)))?;
                 Some(())
             }
-            ValueRef::Set(_) => self.update_set_member(db, key, name, old.is_some(), &mut unused),
+            ValueRef::Set(_) => {
+                self.restore_member(db, key, name, old.is_some());
+                Some(())
+            }
             ValueRef::ZSet(_) => {
                 let score = old.and_then(|score| score.try_into().ok());
-                self.update_zset_member(db, key, name, score.map(f64::from_le_bytes), &mut unused)
+                self.restore_score(db, key, name, score.map(f64::from_le_bytes));
+                Some(())
             }
             ValueRef::List(_) => self.change_list(db, key, |list, limits| {
                 let (index, label) = name.split_first_chunk()?;

@@ -82,6 +82,11 @@ impl ChangeLog {
         self.snapshots.any_lacks(slot, key)
     }
 
+    /// Whether any index needs to know of changes.
+    pub(crate) fn watches_any(&self) -> bool {
+        !self.watched.is_empty() || !self.snapshots.is_empty() || self.definitions_changed
+    }
+
     fn watches(&self, slot: u32, key: &[u8]) -> bool {
         self.watched
             .get(&slot)

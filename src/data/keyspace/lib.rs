@@ -1,9 +1,9 @@
 //! The data set in memory: databases of keys that only mutations can change. This crate also has
 //! the data structures (`types`), the mutations (`mutation`) and Redis's serialization (`rdb`).
 //!
-//! Invariant: every change goes through [`Keyspace::mutate`]; commands only read. The primary and
-//! its standbys therefore run the same code, and equal mutations produce equal data, digests and
-//! store rows. An expired key stays until a mutation deletes it; callers check for expiry against
+//! Invariant: every change goes through [`Keyspace::mutate`], or equals mutations that do (`whole`).
+//! The primary and its standbys therefore get equal data, digests and store rows from equal
+//! mutations. An expired key stays until a mutation deletes it; callers check for expiry against
 //! the cluster time ([`Entry::expired`]).
 
 mod apply;
@@ -46,6 +46,7 @@ pub mod transactions;
 pub mod types;
 pub mod undo;
 pub mod value;
+pub mod whole;
 
 use pontoon_common::limits::DATABASES_MAX;
 use pontoon_common::write_batch::WriteBatch;
@@ -55,6 +56,7 @@ use crate::types::{Limits, Seed};
 use crate::undo::Undo;
 
 pub use apply::Diverged;
+pub use collections::Rest;
 pub use compact::defrag::DefragPass;
 pub use keys::{KeyRef, Position};
 pub use lazyfree::{Freed, Garbage};

@@ -33,24 +33,7 @@ const SHORT_BYTES_MAX: usize = 512;
 const COPIED_LEN_MAX: usize = 8192;
 
 impl Keyspace {
-    pub(super) fn list_push(
-        &mut self,
-        db: u32,
-        key: &[u8],
-        front: bool,
-        value: &[u8],
-        effects: &mut Effects,
-    ) -> Option<()> {
-        self.change_list(db, key, |list, limits| {
-            let label = list.push(front, value, limits);
-            rows::put_labelled(list.generation, label, value, &mut effects.rows);
-            Some(())
-        })?;
-
-        effects.record_element_undo(key, |key| Undo::ListPushed { db, key, front });
-        Some(())
-    }
-
+    /// Returns the number of elements that remain.
     pub(super) fn list_pop(
         &mut self,
         db: u32,
@@ -58,7 +41,7 @@ impl Keyspace {
         front: bool,
         count: usize,
         effects: &mut Effects,
-    ) -> Option<()> {
+    ) -> Option<usize> {
         self.change_list(db, key, |list, limits| {
             let left = list.data.len().checked_sub(count)?;
             let start = if front { 0 } else { left };
@@ -75,18 +58,19 @@ impl Keyspace {
                     front,
                     value,
                 });
-                return Some(());
+                return Some(left);
             }
 
             let sum = list.sum;
             let taken = Box::new(list.data.take_end(front, count, limits));
-            list.sum = if count <= left {
-                sum.wrapping_sub(range_sum(&taken, 0..count))
+            if count <= left {
+                list.remove_term(|_| range_sum(&taken, 0..count));
             } else {
-                range_sum(&list.data, 0..left)
-            };
+                list.sum = 0;
+                list.add_term(|data| range_sum(data, 0..left));
+            }
             effects.record(db, key, Edit::ListTrimmed { front, taken, sum });
-            Some(())
+            Some(left)
         })
     }
 
@@ -154,13 +138,14 @@ impl Keyspace {
         })
     }
 
+    /// Returns the number of elements that remain.
     pub(super) fn list_remove(
         &mut self,
         db: u32,
         key: &[u8],
         index: usize,
         effects: &mut Effects,
-    ) -> Option<()> {
+    ) -> Option<usize> {
         let partial_writes = self.has_partial_writes();
         self.change_list(db, key, |list, limits| {
             let len = list.data.len();
@@ -176,7 +161,7 @@ impl Keyspace {
                 if !effects.log_element(db, key, &place, Some(&value)) {
                     effects.record(db, key, Edit::ListRemoved { place, value });
                 }
-                return Some(());
+                return Some(len - 1);
             }
 
             let first_pos = list.data.first_pos();
@@ -191,7 +176,7 @@ impl Keyspace {
                 was: old,
                 first_pos,
             });
-            Some(())
+            Some(len - 1)
         })
     }
 
@@ -228,7 +213,7 @@ impl Coll<List> {
             self.data.push_back(value, limits);
         }
 
-        self.replace_term(0, digest::labelled(label, value));
+        self.add_term(|_| digest::labelled(label, value));
         label
     }
 
@@ -241,7 +226,7 @@ impl Coll<List> {
             self.data.pop_back(limits)?
         };
 
-        self.replace_term(digest::labelled(label, &value), 0);
+        self.remove_term(|_| digest::labelled(label, &value));
         Some(value)
     }
 
@@ -254,21 +239,19 @@ impl Coll<List> {
     ) -> Option<(Label, Box<[u8]>)> {
         let old = self.data.set(index, value, limits)?;
         let label = self.data.label(index);
-        self.replace_term(
-            digest::labelled(label, &old),
-            digest::labelled(label, value),
-        );
+        self.remove_term(|_| digest::labelled(label, &old));
+        self.add_term(|_| digest::labelled(label, value));
         Some((label, old))
     }
 
     pub(super) fn insert(&mut self, index: usize, label: Label, value: &[u8], limits: &Limits) {
         self.data.insert_labelled(index, label, value, limits);
-        self.replace_term(0, digest::labelled(label, value));
+        self.add_term(|_| digest::labelled(label, value));
     }
 
     pub(super) fn remove(&mut self, index: usize, limits: &Limits) -> Option<(Label, Box<[u8]>)> {
         let (label, value) = self.data.remove_labelled(index, limits)?;
-        self.replace_term(digest::labelled(label, &value), 0);
+        self.remove_term(|_| digest::labelled(label, &value));
         Some((label, value))
     }
 
@@ -289,10 +272,10 @@ impl Coll<List> {
         };
         let moved = side.start..side.end + 1;
 
-        let before = range_sum(&self.data, side);
+        self.remove_term(|data| range_sum(data, side));
         self.data.insert(index, value, limits);
         self.data.set_first_pos(first_pos);
-        self.replace_term(before, range_sum(&self.data, moved.clone()));
+        self.add_term(|data| range_sum(data, moved.clone()));
         moved
     }
 
@@ -311,17 +294,18 @@ impl Coll<List> {
         };
         let moved = side.start..side.end - 1;
 
-        let before = range_sum(&self.data, side);
+        self.data.get(index)?;
+        self.remove_term(|data| range_sum(data, side));
         let (value, _) = self.data.remove(index, limits)?;
         self.data.set_first_pos(first_pos);
-        self.replace_term(before, range_sum(&self.data, moved.clone()));
+        self.add_term(|data| range_sum(data, moved.clone()));
         Some((value, moved))
     }
 
     pub(super) fn relabel(&mut self, range: Range<usize>, labels: impl Iterator<Item = Label>) {
-        let before = range_sum(&self.data, range.clone());
+        self.remove_term(|data| range_sum(data, range.clone()));
         self.data.relabel(range.start, labels);
-        self.replace_term(before, range_sum(&self.data, range));
+        self.add_term(|data| range_sum(data, range));
     }
 
     /// Relabels the elements around `index` to make room for a new label, and rewrites their rows.
@@ -338,10 +322,15 @@ impl Coll<List> {
     }
 
     fn put_rows(&self, range: Range<usize>, rows: &mut WriteBatch) {
-        put_range(self.generation, &self.data, range, rows);
+        if self.is_stored() {
+            put_range(self.generation, &self.data, range, rows);
+        }
     }
 
     fn delete_rows(&self, range: Range<usize>, rows: &mut WriteBatch) {
+        if !self.is_stored() {
+            return;
+        }
         if range.len() >= rows::RANGE_DELETE_MIN {
             let labels = self.data.label(range.start)..self.data.label(range.end - 1) + 1;
             return rows::delete_labels(self.generation, labels, rows);

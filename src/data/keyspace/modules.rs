@@ -9,8 +9,8 @@ use pontoon_module::ValueType;
 
 use crate::strings::ByteString;
 use crate::types::size::zero_padded;
-use crate::types::{Small, View, alloc_size};
-use crate::value::{Coll, Entry, Value};
+use crate::types::{View, alloc_size};
+use crate::value::{Coll, Value};
 use crate::{Effects, Keyspace};
 
 /// A JSON document or a Bloom filter.
@@ -105,15 +105,9 @@ impl Keyspace {
         effects: &mut Effects,
     ) -> Option<()> {
         ValueType::of(bytes)?;
-        let entry = Box::new(Entry {
-            key: Small::new(key),
-            value: self.new_byte_string(ModuleValue::from_bytes(bytes), 0),
-            expire_at: self.key(db, key).map_or(0, |old| old.expire_at()),
-            access: effects.access,
-        });
-
-        let old = self.replace_entry(db, entry, effects);
-        Self::retire_entry(db, key, old, effects);
+        let value = self.new_byte_string(ModuleValue::from_bytes(bytes), 0);
+        let expire_at = self.key(db, key).map_or(0, |old| old.expire_at());
+        self.set_value((db, key), value, expire_at, effects);
         self.delete_deltas(db, key, effects);
         Some(())
     }

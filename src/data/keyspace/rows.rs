@@ -30,7 +30,7 @@ use std::sync::Arc;
 
 use smallvec::SmallVec;
 
-use pontoon_common::write_batch::WriteBatch;
+use pontoon_common::write_batch::{self, WriteBatch};
 
 use super::tiering::{Summary, ValueKind, has_value_row};
 use super::value::{ElementRows, Entry, STR_ROW_MAX, ValueRef};
@@ -379,6 +379,21 @@ pub(crate) fn put_element(generation: u64, element: &[u8], value: &[u8], rows: &
     });
 }
 
+/// Sets the row of an element, or deletes it if there is no `value`.
+#[inline]
+pub(crate) fn set_element(
+    generation: u64,
+    element: &[u8],
+    value: Option<&[u8]>,
+    rows: &mut WriteBatch,
+) {
+    match value {
+        _ if write_batch::is_discarding(rows) => {}
+        Some(value) => put_element(generation, element, value, rows),
+        None => delete_element(generation, element, rows),
+    }
+}
+
 pub(crate) fn delete_element(generation: u64, element: &[u8], rows: &mut WriteBatch) {
     let mut row = SmallVec::<u8, 128>::from([ELEMENT]);
     row.extend_from_slice_copy(&generation.to_be_bytes());
@@ -454,7 +469,9 @@ pub(crate) fn put_chunks(
 /// Like [`put_chunks`] for a whole string, but shares its bytes instead of copying them.
 fn share_chunks(generation: u64, bytes: &Arc<Vec<u8>>, rows: &mut WriteBatch) {
     for (i, chunk) in bytes.chunks(STR_ROW_MAX).enumerate() {
-        let key = element_row(generation, &(i as u32).to_be_bytes());
+        let mut key = [ELEMENT; 13];
+        key[1..9].copy_from_slice(&generation.to_be_bytes());
+        key[9..].copy_from_slice(&(i as u32).to_be_bytes());
         let from = i * STR_ROW_MAX;
         rows.put_shared(&key, bytes, from..from + trimmed_len(chunk), chunk.len());
     }
@@ -485,6 +502,7 @@ pub(crate) fn put_all(slot: Slot, entry: &Entry, rows: &mut WriteBatch) {
                 None => put_chunks(generation, &string.as_bytes(), 0, string.len(), rows),
             }
         }
+        _ if write_batch::is_discarding(rows) => {}
         ValueRef::Module(module) => {
             let bytes = module.as_bytes();
             put_element(generation, &[], &[], rows);

@@ -14,10 +14,12 @@
 //!
 //! Invariant: a row is written exactly when its content has changed.
 
+use smallvec::SmallVec;
+
 use pontoon_common::write_batch::WriteBatch;
 
 use super::edits::Edit;
-use super::rows::{RANGE_DELETE_MIN, element_row, put_element};
+use super::rows::{ELEMENT, RANGE_DELETE_MIN, element_row, put_element, set_element};
 use super::undo::Undo;
 use super::value::{Coll, Value};
 use super::{Effects, Keyspace, digest};
@@ -26,6 +28,9 @@ use crate::mutation::codec::{get_bytes, get_id, get_option, get_u64};
 use crate::mutation::codec::{put_bytes, put_id, put_option, put_u64};
 use crate::types::Limits;
 use crate::types::stream::{Consumer, Header, Id, OrderedGroup, Pending, Place, Stream, Trimmed};
+
+/// The bytes to reserve for the value of a row about a group, which most of them fit in.
+const TYPICAL_VALUE_LEN: usize = 64;
 
 const HEADER: u8 = 0;
 /// The type byte in the row key of a stream entry. It follows the stream's generation.
@@ -92,32 +97,32 @@ impl Step {
 
 /// Builds the name of a stream's row, which is the part of the row key after the generation. It
 /// consists of the type byte `kind`, the consumer group if any, and `rest` (an ID or a name).
-fn name(kind: u8, group: Option<&[u8]>, rest: &[u8]) -> Vec<u8> {
-    let mut name = vec![kind];
+fn name(kind: u8, group: Option<&[u8]>, rest: &[u8]) -> SmallVec<u8, 64> {
+    let mut name = SmallVec::from([kind]);
     if let Some(group) = group {
-        name.extend_from_slice(&(group.len() as u32).to_be_bytes());
-        name.extend_from_slice(group);
+        name.extend_from_slice_copy(&(group.len() as u32).to_be_bytes());
+        name.extend_from_slice_copy(group);
     }
-    name.extend_from_slice(rest);
+    name.extend_from_slice_copy(rest);
     name
 }
 
 fn position_value(last: Id, read: Option<u64>) -> Vec<u8> {
-    let mut value = Vec::new();
+    let mut value = Vec::with_capacity(TYPICAL_VALUE_LEN);
     put_id(&mut value, last);
     put_option(&mut value, read);
     value
 }
 
 fn times_value(seen: u64, active: Option<u64>) -> Vec<u8> {
-    let mut value = Vec::new();
+    let mut value = Vec::with_capacity(TYPICAL_VALUE_LEN);
     put_u64(&mut value, seen);
     put_option(&mut value, active);
     value
 }
 
 fn pending_value(pending: &Pending, release_rank: Option<u64>) -> Vec<u8> {
-    let mut value = Vec::new();
+    let mut value = Vec::with_capacity(TYPICAL_VALUE_LEN);
     put_u64(&mut value, pending.time);
     put_u64(&mut value, pending.count);
     put_bytes(&mut value, &pending.consumer);
@@ -128,7 +133,7 @@ fn pending_value(pending: &Pending, release_rank: Option<u64>) -> Vec<u8> {
 }
 
 fn delete_row(generation: u64, name: &[u8], rows: &mut WriteBatch) {
-    rows.delete(&element_row(generation, name));
+    set_element(generation, name, None, rows);
 }
 
 /// Deletes the rows of all consumers or of all pending entries of a group, depending on `kind`.
@@ -145,22 +150,24 @@ fn delete_group_rows(generation: u64, kind: u8, group: &[u8], rows: &mut WriteBa
 }
 
 fn put_header(generation: u64, header: Header, rows: &mut WriteBatch) {
-    let mut value = Vec::new();
-    put_id(&mut value, header.last);
-    put_id(&mut value, header.max_deleted);
-    put_u64(&mut value, header.added);
-    put_element(generation, &[HEADER], &value, rows);
+    rows.put_with(
+        &[&[ELEMENT], &generation.to_be_bytes(), &[HEADER]],
+        |value| {
+            put_id(value, header.last);
+            put_id(value, header.max_deleted);
+            put_u64(value, header.added);
+        },
+    );
 }
 
 fn put_entry(generation: u64, id: Id, added: u64, fields: &[u8], rows: &mut WriteBatch) {
-    let mut value = Vec::with_capacity(10 + fields.len());
-    put_u64(&mut value, added);
-    value.extend_from_slice(fields);
-    put_element(
-        generation,
-        &name(ENTRY, None, &id.to_be_bytes()),
-        &value,
-        rows,
+    let generation = generation.to_be_bytes();
+    rows.put_with(
+        &[&[ELEMENT], &generation, &[ENTRY], &id.to_be_bytes()],
+        |value| {
+            put_u64(value, added);
+            value.extend_from_slice(fields);
+        },
     );
 }
 
@@ -308,8 +315,8 @@ fn set_position(
     to: (Id, Option<u64>),
 ) -> Option<(Id, Option<u64>)> {
     let old = stream.data.set_group(group, to.0, to.1);
-    let old_digest = old.map_or(0, |old| position_digest(group, old));
-    stream.replace_term(old_digest, position_digest(group, to));
+    stream.remove_term(|_| old.map_or(0, |old| position_digest(group, old)));
+    stream.add_term(|_| position_digest(group, to));
     old
 }
 
@@ -320,8 +327,8 @@ fn set_times(
     to: (u64, Option<u64>),
 ) -> Option<Option<(u64, Option<u64>)>> {
     let old = stream.data.set_consumer(group, consumer, to.0, to.1)?;
-    let old_digest = old.map_or(0, |old| times_digest(group, consumer, old));
-    stream.replace_term(old_digest, times_digest(group, consumer, to));
+    stream.remove_term(|_| old.map_or(0, |old| times_digest(group, consumer, old)));
+    stream.add_term(|_| times_digest(group, consumer, to));
     Some(old)
 }
 
@@ -334,11 +341,10 @@ fn set_pending(
     let old_place = place(&stream.data, group, id);
     let state = (&*to.consumer, to.time, to.count);
     let old = stream.data.put_pending(group, id, state, *at)?;
-    let old_digest = old
-        .as_ref()
-        .map(|p| pending_digest(group, id, p, old_place));
-    let digest = pending_digest(group, id, to, Some(*at));
-    stream.replace_term(old_digest.unwrap_or(0), digest);
+    if let Some(old) = &old {
+        stream.remove_term(|_| pending_digest(group, id, old, old_place));
+    }
+    stream.add_term(|_| pending_digest(group, id, to, Some(*at)));
     Some(old.zip(old_place))
 }
 
@@ -351,9 +357,11 @@ fn write_pending(
     rows: &mut WriteBatch,
 ) -> Option<Step> {
     let old = set_pending(stream, group, id, to)?;
-    let name = name(PENDING, Some(group), &id.to_be_bytes());
-    let value = pending_value(&to.0, to.1.release_rank());
-    put_element(stream.generation, &name, &value, rows);
+    if stream.is_stored() {
+        let name = name(PENDING, Some(group), &id.to_be_bytes());
+        let value = pending_value(&to.0, to.1.release_rank());
+        put_element(stream.generation, &name, &value, rows);
+    }
     let group = group.into();
     Some(Step::Pending {
         group,
@@ -365,7 +373,7 @@ fn write_pending(
 fn remove_pending(stream: &mut Coll<Stream>, group: &[u8], id: Id) -> Option<Placed> {
     let at = place(&stream.data, group, id)?;
     let old = stream.data.remove_pending(group, id)?;
-    stream.replace_term(pending_digest(group, id, &old, Some(at)), 0);
+    stream.remove_term(|_| pending_digest(group, id, &old, Some(at)));
     Some((old, at))
 }
 
@@ -379,25 +387,27 @@ fn remove_consumer(
     let remove = |id| Some((id, remove_pending(stream, group, id)?));
     let pending = ids.into_iter().filter_map(remove).collect();
     let (old, _) = stream.data.remove_consumer(group, consumer)?;
-    stream.replace_term(times_digest(group, consumer, (old.seen, old.active)), 0);
+    stream.remove_term(|_| times_digest(group, consumer, (old.seen, old.active)));
     Some((old, pending))
 }
 
 fn remove_group(stream: &mut Coll<Stream>, group: &[u8]) -> Option<Box<OrderedGroup>> {
-    let digest = group_digest(&stream.data, group);
-    stream.replace_term(digest, 0);
+    stream.remove_term(|data| group_digest(data, group));
     stream.data.take_group(group)
 }
 
 fn remove_entry(stream: &mut Coll<Stream>, id: Id) -> Option<Box<[u8]>> {
     let fields = stream.data.remove(id)?;
-    stream.replace_term(entry_digest(id, &fields), 0);
+    stream.remove_term(|_| entry_digest(id, &fields));
     Some(fields)
 }
 
 fn trim(stream: &mut Coll<Stream>, count: usize, rows: &mut WriteBatch) -> Option<Trimmed> {
     let left = stream.data.len().checked_sub(count)?;
     let trimmed = stream.data.trim(count);
+    if !stream.is_stored() {
+        return Some(trimmed);
+    }
 
     let row = |id: Id| element_row(stream.generation, &name(ENTRY, None, &id.to_be_bytes()));
     match trimmed.bounds() {
@@ -424,7 +434,7 @@ fn trim(stream: &mut Coll<Stream>, count: usize, rows: &mut WriteBatch) -> Optio
 }
 
 pub(super) fn untrim(stream: &mut Coll<Stream>, trimmed: Trimmed, limits: &Limits) {
-    stream.replace_term(0, trimmed_sum(&trimmed));
+    stream.add_term(|_| trimmed_sum(&trimmed));
     stream.data.untrim(trimmed, limits);
 }
 
@@ -445,11 +455,11 @@ impl Step {
                 if let Some((id, fields)) =
                     added.and_then(|id| Some((id, stream.data.take_back(id)?)))
                 {
-                    stream.replace_term(entry_digest(id, &fields), 0);
+                    stream.remove_term(|_| entry_digest(id, &fields));
                 }
                 for (id, fields) in gone {
                     stream.data.put_back(id, &fields, limits);
-                    stream.replace_term(0, entry_digest(id, &fields));
+                    stream.add_term(|_| entry_digest(id, &fields));
                 }
                 stream.data.header = header;
             }
@@ -459,8 +469,7 @@ impl Step {
             },
             Step::GroupGone { group, was: old } => {
                 stream.data.restore_group(&group, old);
-                let digest = group_digest(&stream.data, &group);
-                stream.replace_term(0, digest);
+                stream.add_term(|data| group_digest(data, &group));
             }
             Step::Times {
                 group,
@@ -517,7 +526,7 @@ fn apply_mutation(
                 return None;
             }
             stream.data.insert(id, fields, limits);
-            stream.replace_term(0, entry_digest(id, fields));
+            stream.add_term(|_| entry_digest(id, fields));
             stream.data.header.last = id;
             stream.data.header.added = header.added.wrapping_add(1);
             put_entry(generation, id, stream.data.header.added, fields, rows);

@@ -116,7 +116,7 @@ impl Keyspace {
         }
 
         let mut long = Coll::new(self.new_generation(), string);
-        long.sum = digest::string_range(&long.data, from..len);
+        long.add_term(|data| digest::string_range(data, from..len));
         T::into_long(Box::new(long))
     }
 
@@ -134,6 +134,7 @@ impl Keyspace {
         let end = offset.checked_add(bytes.len())?;
         let partial_writes = self.has_partial_writes();
         let slot = self.row_slot(db);
+        let has_rows = self.maintains_digest;
 
         let old_len = self.key(db, key)?.byte_len()?;
         if old_len <= REPLACED_LEN_MAX || (old_len <= STR_ROW_MAX && end > STR_ROW_MAX) {
@@ -144,6 +145,11 @@ impl Keyspace {
             let string = entry.value.view().byte_string()?;
             let overwritten = offset.min(old_len)..end.min(old_len);
             let old = effects.undo.as_ref().map(|_| string[overwritten].into());
+
+            if !has_rows {
+                write(&mut entry.value, offset, bytes);
+                return Some((old, None));
+            }
 
             let is_short = old_len <= STR_ROW_MAX;
             let pieces = (is_short && partial_writes && !slot.is_tiered)
@@ -226,16 +232,16 @@ fn write_long(long: &mut Coll<impl ByteString>, offset: usize, bytes: &[u8]) {
     };
     let changed = from..offset + bytes.len();
 
-    let before = digest::string_range(&long.data, changed.clone());
+    long.remove_term(|data| digest::string_range(data, changed.clone()));
     long.data.set_range(offset, bytes);
-    long.replace_term(before, digest::string_range(&long.data, changed));
+    long.add_term(|data| digest::string_range(data, changed));
 }
 
 fn truncate_long(long: &mut Coll<impl ByteString>, len: usize) {
     let removed = len..long.data.bytes().len();
-    let before = digest::string_range(&long.data, removed.clone());
+    long.remove_term(|data| digest::string_range(data, removed.clone()));
     long.data.truncate(len);
-    long.replace_term(before, digest::string_range(&long.data, removed));
+    long.add_term(|data| digest::string_range(data, removed));
 }
 
 /// Writes the store's rows for a modified byte range. If `by_piece` is set, a partly modified

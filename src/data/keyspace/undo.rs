@@ -12,7 +12,7 @@ use super::compact::record::{Kind, Record};
 use super::edits::{ElementLog, KeyEdit};
 use super::entries::Contents;
 use super::value::{Entry, Value};
-use super::{Effects, Keyspace, lazyfree, streams, strings};
+use super::{Keyspace, lazyfree, streams, strings};
 
 /// Once the buffer of old values (`Undos::images`) holds this many bytes, further packed records
 /// are saved in separate allocations, because growing the buffer would double its capacity.
@@ -437,17 +437,13 @@ impl Keyspace {
                 key,
                 member,
                 was,
-            } => {
-                self.update_set_member(db, key.as_bytes(), &member, was, &mut Effects::default());
-            }
+            } => self.restore_member(db, key.as_bytes(), &member, was),
             Undo::ZSetMember {
                 db,
                 key,
                 member,
                 was,
-            } => {
-                self.update_zset_member(db, key.as_bytes(), &member, was, &mut Effects::default());
-            }
+            } => self.restore_score(db, key.as_bytes(), &member, was),
             Undo::Stream { db, key, step } => {
                 let limits = self.limits;
                 self.change(db, key.as_bytes(), |entry| {

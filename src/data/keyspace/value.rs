@@ -18,13 +18,17 @@ pub const STR_ROW_MAX: usize = 16 * 1024;
 /// Estimated bytes per key that the hash table uses; see [`crate::Keyspace::classic_bytes`].
 pub(crate) const TABLE_SLOT_BYTES: usize = 14;
 
+/// A keyspace without a store assigns the generations from this one on. Their values have neither
+/// rows nor digest sums.
+pub(crate) const FIRST_UNSTORED_GENERATION: u64 = 1 << 62;
+
 /// A collection or a long string, with its metadata for the store and the digest.
 #[derive(Debug, Clone)]
 pub struct Coll<T> {
     /// A unique number that prefixes the row keys of this value's elements in the store. It is used
     /// instead of the key's name, so that RENAME need not rewrite those rows.
     pub generation: u64,
-    /// The wrapping sum of the elements' digests.
+    /// The wrapping sum of the elements' digests, if the value is stored.
     pub sum: u64,
     pub data: T,
 }
@@ -36,6 +40,12 @@ impl<T> Coll<T> {
             sum: 0,
             data,
         }
+    }
+
+    /// Whether the value has rows and a digest sum.
+    #[inline]
+    pub(crate) fn is_stored(&self) -> bool {
+        self.generation < FIRST_UNSTORED_GENERATION
     }
 
     #[inline]
@@ -136,9 +146,11 @@ impl Value {
         }
     }
 
-    /// Computes [`Coll::sum`] from the elements.
+    /// Computes [`Coll::sum`] from the elements, if the value is stored.
     pub(crate) fn recompute_sum(&mut self) {
-        if let Some(rows) = self.element_rows() {
+        if let Some(rows) = self.element_rows()
+            && rows.generation < FIRST_UNSTORED_GENERATION
+        {
             let sum = digest::sum(self.view());
             self.set_element_rows(ElementRows { sum, ..rows });
         }
@@ -217,6 +229,11 @@ impl<'a> ValueRef<'a> {
         } else {
             data_bytes
         }
+    }
+
+    /// Estimates the heap bytes of the contents alone, in constant time.
+    pub fn data_bytes(self) -> usize {
+        self.heap_bytes(false)
     }
 
     /// The earliest expiry time of a hash's fields; `None` if none expires, and for other types.

@@ -21,6 +21,7 @@ pub(crate) mod own_group;
 pub mod restore;
 #[cfg(test)]
 mod tests;
+mod writer;
 
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};

@@ -361,19 +361,15 @@ impl Replicas {
 
     /// Sends the commands of a committed request, transaction or script to the replicas.
     pub(crate) fn propagate(&self, unit: &Unit) {
-        let mut out = Vec::new();
-        unit.requests(|words| put_request(&mut out, words));
-        let out = Bytes::from(out);
-
         let all = self.all.lock();
         let mut stream = self.stream.lock();
         if stream.from < unit.number {
-            stream.offset += out.len() as u64;
+            stream.offset += unit.requests.len() as u64;
             stream.written = stream.offset;
-            stream.db = unit.ops.last().map(|op| op.db);
+            stream.db = unit.db;
         }
         let readers = all.values().filter(|r| r.from.load(Relaxed) < unit.number);
-        readers.for_each(|replica| replica.feed(&out));
+        readers.for_each(|replica| replica.feed(&unit.requests));
         self.progress.notify_one();
     }
 

@@ -46,7 +46,7 @@ pub fn append_only_file(data: &[u8]) {
 
     let read = |data| {
         let mut commands = Vec::new();
-        let summary = read_at_startup(data, true, &[], &mut |record| {
+        let summary = read_at_startup(data, true, &[], Default::default(), &mut |record| {
             if let Record::Command { db, words } = record {
                 commands.push((db, words.clone()));
             }

@@ -14,6 +14,7 @@ use pontoon_engine::command::table;
 use pontoon_engine::saves;
 use pontoon_keyspace::rdb::target::{Loader, REDIS_5, REDIS_7};
 use pontoon_keyspace::rdb::{Item, VERSION, indexes};
+use pontoon_keyspace::types::Limits;
 use pontoon_migrate::import::{Record, Summary, Tail, read_at_startup};
 use pontoon_server::Server;
 use pontoon_server::dropin::{self, EARLIER_SERVER_FIELD, FileLoader, GROUP_FIELD, Replayed};
@@ -157,7 +158,7 @@ pub(crate) fn group_of(path: &Path) -> Option<String> {
 pub(crate) fn read_field(path: &Path, field: &str) -> Option<String> {
     // The auxiliary fields come first.
     let mut found = None;
-    let _ = read_file(path, false, &[], &mut |record| {
+    let _ = read_file(path, false, &[], Limits::default(), &mut |record| {
         let Record::Item(Item::About { name, value }) = record else {
             bail!("the fields have ended");
         };
@@ -180,7 +181,8 @@ pub(crate) fn has_omissions(source: &Source) -> bool {
         }
         _ => Ok(()),
     };
-    let read = |path| read_file(path, source.is_append_only, &[], &mut { check });
+    let limits = Limits::default();
+    let read = |path| read_file(path, source.is_append_only, &[], limits, &mut { check });
     source.parts.iter().any(|path| read(path).is_err())
 }
 
@@ -188,10 +190,11 @@ fn read_file(
     path: &Path,
     has_commands: bool,
     renames: &[(&str, Vec<u8>)],
+    limits: Limits,
     visit: &mut dyn FnMut(Record<'_>) -> anyhow::Result<()>,
 ) -> anyhow::Result<Summary> {
     let input = BufReader::with_capacity(BUFFER_LEN, File::open(path)?);
-    read_at_startup(input, has_commands, renames, visit)
+    read_at_startup(input, has_commands, renames, limits, visit)
 }
 
 /// Applies Redis's rules for an append-only file that does not end with a whole command.
@@ -274,7 +277,7 @@ impl Progress {
         has_commands: bool,
     ) -> anyhow::Result<Summary> {
         let renames = self.renames.clone();
-        read_file(path, has_commands, &renames, &mut |record| {
+        read_file(path, has_commands, &renames, loader.limits, &mut |record| {
             self.report_progress();
             match record {
                 Record::Item(item) => self.item(loader, item),
@@ -291,7 +294,7 @@ impl Progress {
                     return Ok(());
                 }
                 self.keys += 1;
-                loader.key(&key)
+                loader.key(key)
             }
             Item::Function(code) => {
                 let loaded = loader.define(0, &[b"FUNCTION", b"LOAD", b"REPLACE", &code]);

@@ -13,7 +13,6 @@ use pontoon_keyspace::undo::retained;
 
 use crate::EngineState;
 use crate::command::batch::{Event, Savepoint};
-use crate::command::propagate::Op;
 use crate::command::table::{Flags, Spec};
 use crate::state::UNCHECKED_BYTES;
 
@@ -137,6 +136,6 @@ fn has_room(state: &EngineState, spec: &Spec) -> bool {
 
     // Growing one of these lists briefly needs a second copy of it.
     let events = state.pending.events.len() * size_of::<Event>();
-    let recorded = state.record.len() * size_of::<Op>();
+    let recorded = state.record.commands.bytes();
     memory::fits(STEP + events.max(recorded))
 }

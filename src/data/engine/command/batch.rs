@@ -4,6 +4,7 @@
 use bytes::Bytes;
 
 use pontoon_common::write_batch::{self, WriteBatch};
+use pontoon_keyspace::mutation::Mutation;
 use pontoon_keyspace::mutation::codec::Writer;
 use pontoon_keyspace::{Effects, Undos};
 
@@ -12,6 +13,9 @@ use super::tracking::Invalidation;
 
 /// A batch's buffers are preallocated only if the previous batch had at most this many bytes.
 const PRESIZED_MAX: usize = 1024 * 1024;
+
+/// The longest string that a volatile batch copies into its mutations.
+const LISTED_LEN_MAX: usize = 1024;
 
 /// A message for clients, delivered once everything executed before it has committed.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -47,11 +51,15 @@ pub struct PendingBatch {
     pub mutations: Writer,
     pub effects: Effects,
     pub events: Vec<Event>,
+    /// How many keyspace notifications have been added to `events`.
+    pub notifications: usize,
     /// The batch's sequence number within its epoch.
     pub batch: u64,
     /// The number of changes as Redis counts them (`rdb_changes_since_last_save`), normally one per
     /// mutation.
     pub count: u64,
+    /// The bytes of the long strings that a volatile batch has left out of its mutations.
+    pub omitted_bytes: usize,
 }
 
 /// A position in the pending batch to which it can be rolled back.
@@ -104,6 +112,43 @@ impl PendingBatch {
         write_batch::is_discarding(&self.effects.rows)
     }
 
+    /// Adds a mutation that has been applied.
+    #[inline]
+    pub(crate) fn log(&mut self, mutation: &Mutation<'_>) {
+        self.count += 1;
+        match self.omitted_len(mutation) {
+            0 => mutation.append_to(&mut self.mutations),
+            len => {
+                self.omitted_bytes += len;
+                self.logged_form(mutation).append_to(&mut self.mutations);
+            }
+        }
+    }
+
+    /// Returns a mutation as the batch lists it. No other node applies a volatile batch, so it has
+    /// an empty string in place of a long one, which is in the keyspace.
+    pub(crate) fn logged_form<'m>(&self, mutation: &Mutation<'m>) -> Mutation<'m> {
+        let mut logged = *mutation;
+        if let Mutation::StrSet { value, .. } = &mut logged
+            && self.omitted_len(mutation) > 0
+        {
+            *value = b"";
+        }
+        logged
+    }
+
+    #[inline]
+    fn omitted_len(&self, mutation: &Mutation<'_>) -> usize {
+        match mutation {
+            Mutation::StrSet { value, .. }
+                if value.len() > LISTED_LEN_MAX && self.is_volatile() =>
+            {
+                value.len()
+            }
+            _ => 0,
+        }
+    }
+
     /// Whether the batch has no mutations.
     pub(crate) fn is_empty(&self) -> bool {
         self.mutations.is_empty()
@@ -112,7 +157,7 @@ impl PendingBatch {
     /// Returns the total size in bytes of the mutations, their store rows and their undo steps.
     #[inline]
     pub(crate) fn bytes(&self) -> usize {
-        self.mutations.len() + self.effects.weight()
+        self.mutations.len() + self.omitted_bytes + self.effects.weight()
     }
 
     /// Returns a savepoint at the current end of the batch.

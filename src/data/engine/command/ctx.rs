@@ -3,9 +3,10 @@
 //! Every key lookup goes through here. A lookup deletes the key if it has expired (on the primary
 //! only), and records the access for eviction. If the key has uncommitted changes, the lookup also
 //! makes the reply wait for their commit. The `fields` module does the same for the fields of a
-//! hash.
+//! hash, and `changes` applies mutations.
 
 mod budget;
+mod changes;
 mod fields;
 
 use std::sync::Arc;
@@ -14,11 +15,7 @@ use bytes::Bytes;
 use rand::rngs::SmallRng;
 
 use pontoon_keyspace::clock_offset::ClockOffset;
-use pontoon_keyspace::locks::Locks;
 use pontoon_keyspace::mutation::Mutation;
-use pontoon_keyspace::shard::has_protected_keys;
-use pontoon_keyspace::system::Table;
-use pontoon_keyspace::transactions::TABLES as TRANSACTION_TABLES;
 use pontoon_keyspace::types::{Hash, List, Set, Str, Stream, ZSet};
 use pontoon_keyspace::{Entry, KeyRef, Keyspace, Position, ValueRef, evict, tiering};
 
@@ -27,17 +24,11 @@ use super::batch::{Event, PendingBatch};
 use super::propagate::Record;
 use super::settings::notify;
 use super::{Block, Blocking, CommandError, Settings, Tracking, UncommittedKeys};
-use crate::limits::{EFFECTS_LEN_MAX, EXPIRE_FIELDS_PER_LOOKUP_MAX};
+use crate::limits::EXPIRE_FIELDS_PER_LOOKUP_MAX;
 
 pub(crate) use self::budget::payload_len;
 pub(crate) use super::watch::State;
 pub use super::watch::Watches;
-
-const REPLICATION_TABLES: [u8; 3] = [
-    Table::Source as u8,
-    Table::Pairing as u8,
-    Table::Following as u8,
-];
 
 /// INFO counters that commands update.
 #[derive(Debug, Default, Clone)]
@@ -98,128 +89,7 @@ pub struct Ctx<'a> {
     pub deleted: Option<(u32, Box<[u8]>)>,
 }
 
-/// The clients to notify of a change: `watchers` (WATCH and client tracking) and blocked `waiters`.
-struct Audience {
-    watchers: bool,
-    waiters: bool,
-}
-
-impl Audience {
-    const ALL: Audience = Audience {
-        watchers: true,
-        waiters: true,
-    };
-    const NONE: Audience = Audience {
-        watchers: false,
-        waiters: false,
-    };
-
-    /// Returns the kinds of client to notify of `mutation`. Changes to stream consumer groups do
-    /// not affect WATCH or client tracking. Blocked clients are woken only by changes that could
-    /// unblock them; otherwise a rerun of XREADGROUP, which changes its group, would wake them
-    /// again.
-    fn of(mutation: &Mutation<'_>) -> Audience {
-        use Mutation::*;
-        let (watchers, waiters) = match mutation {
-            StreamSet { .. }
-            | StreamGroup { .. }
-            | StreamConsumer { .. }
-            | StreamConsumerDel { .. }
-            | StreamPending { .. }
-            | StreamAck { .. } => (false, false),
-            StreamGroupDel { .. } | StreamNack { .. } => (false, true),
-            Expire { .. } | HashExpire { .. } | StreamDel { .. } | StreamTrim { .. } => {
-                (true, false)
-            }
-            _ => (true, true),
-        };
-        Audience { watchers, waiters }
-    }
-}
-
 impl Ctx<'_> {
-    /// Applies a mutation, which is the only way to change data. A failed mutation changes nothing.
-    pub fn mutate(&mut self, mutation: Mutation<'_>) -> Result<(), CommandError> {
-        if self.standby {
-            return Err(CommandError::READONLY);
-        }
-        if mutation.min_version() > self.ks.system.cluster_version() {
-            self.turn.mutations.version_refused = true;
-            return Err(CommandError::vocabulary(
-                mutation.min_version(),
-                &self.settings.known,
-            ));
-        }
-        if self.turn.effects.weight() > EFFECTS_LEN_MAX {
-            // The caller rolls back the command's earlier mutations.
-            return Err(CommandError::TOO_MUCH);
-        }
-
-        if has_protected_keys(self.ks) && !Locks::of(self.ks).is_tentative {
-            crate::shard::check_change(self, &mutation)?;
-        }
-        self.check_budget(&mutation)?;
-        self.mutate_unchecked(mutation)
-    }
-
-    /// Like [`Ctx::mutate`], for a change that cannot be refused, such as a source region's.
-    #[inline(always)]
-    pub(crate) fn mutate_unchecked(&mut self, mutation: Mutation<'_>) -> Result<(), CommandError> {
-        let is_tentative = Locks::of(self.ks).is_tentative;
-        self.turn.effects.access = evict::initial_access(self.now, &self.settings.eviction);
-        evict::set_time(self.ks, self.now);
-        self.touch_watched_databases(&mutation);
-        let created = self.created_key(&mutation);
-
-        self.ks
-            .mutate(&mutation, &mut self.turn.effects)
-            .map_err(|e| CommandError::text(format!("ERR internal error: {e}")))?;
-        mutation.append_to(&mut self.turn.mutations);
-        self.turn.count += 1;
-        if !is_tentative {
-            self.wait = self.turn.batch;
-        }
-
-        match mutation {
-            _ if is_tentative => {}
-            Mutation::FlushDb { db } => self.record_db_write(db),
-            Mutation::SwapDb { a, b } => {
-                self.record_db_write(a);
-                self.record_db_write(b);
-            }
-            Mutation::Rename { db, key, to_db, to } => {
-                self.record_write(db, key, Audience::ALL);
-                self.record_write(to_db, to, Audience::ALL);
-            }
-            Mutation::Copy { to_db, to, .. } => self.record_write(to_db, to, Audience::ALL),
-            // Notify nobody here: `expire_fields` notifies only the clients that ran WATCH before
-            // the field expired.
-            Mutation::HashDel { db, key, .. } if self.expires => {
-                self.record_write(db, key, Audience::NONE)
-            }
-            // These tables change with every write replicated from another server, and no reply
-            // depends on them, so replies need not wait for these changes to commit.
-            Mutation::SystemPut { table, .. } | Mutation::SystemDel { table, .. }
-                if REPLICATION_TABLES.contains(&table) => {}
-            // Transactions across shards wait for their own records.
-            Mutation::SystemPut { table, .. } | Mutation::SystemDel { table, .. }
-                if TRANSACTION_TABLES.iter().any(|known| *known as u8 == table) => {}
-            Mutation::SystemPut { .. } | Mutation::SystemDel { .. } => {
-                self.gate.wrote_system(self.turn.batch);
-            }
-            _ => {
-                if let Some((db, key)) = mutation.key() {
-                    self.record_write(db, key, Audience::of(&mutation));
-                }
-            }
-        }
-
-        if let Some((db, key)) = created {
-            self.notify_in(notify::NEW, "new", db, key);
-        }
-        Ok(())
-    }
-
     /// Converts between stored times and the absolute times of requests and replies.
     #[inline]
     pub(crate) fn clock_offset(&self) -> ClockOffset {
@@ -250,107 +120,6 @@ impl Ctx<'_> {
     /// together they moved one element.
     pub fn moved(&mut self) {
         self.turn.count -= 1;
-    }
-
-    /// Triggers WATCH on the keys that a FLUSHDB or SWAPDB mutation will change. Must run before
-    /// the mutation is applied.
-    fn touch_watched_databases(&mut self, mutation: &Mutation<'_>) {
-        let ks = &*self.ks;
-        let now = self.now;
-        let source = self.source;
-        let state = |db, key: &[u8]| match ks.key(db, key) {
-            None => State::Absent,
-            Some(entry) if entry.expired(now) && !source => State::Expired,
-            Some(_) => State::Present,
-        };
-
-        match *mutation {
-            _ if self.watches.is_empty() || Locks::of(ks).is_tentative => {}
-            Mutation::FlushDb { db } => {
-                self.watches
-                    .touch_db(db, |key| (state(db, key), State::Absent));
-            }
-            Mutation::SwapDb { a, b } => {
-                for (db, other) in [(a, b), (b, a)] {
-                    self.watches
-                        .touch_db(db, |key| (state(db, key), state(other, key)));
-                }
-            }
-            _ => {}
-        }
-    }
-
-    /// Returns the key that a mutation will create, if `new` keyspace notifications are enabled.
-    fn created_key<'mutation>(
-        &mut self,
-        mutation: &Mutation<'mutation>,
-    ) -> Option<(u32, &'mutation [u8])> {
-        if self.settings.notify & notify::NEW == 0 {
-            return None;
-        }
-
-        let (db, key) = match *mutation {
-            Mutation::Del { db, key } => {
-                self.deleted = Some((db, key.into()));
-                return None;
-            }
-            Mutation::Rename { to_db, to, .. } | Mutation::Copy { to_db, to, .. } => {
-                return Some((to_db, to));
-            }
-            _ => mutation.key()?,
-        };
-
-        // A command replaces a whole value by deleting it first, which does not make the key new.
-        if matches!(&self.deleted, Some((d, k)) if *d == db && **k == *key) {
-            return None;
-        }
-        self.ks.key(db, key).is_none().then_some((db, key))
-    }
-
-    fn record_write(&mut self, db: u32, key: &[u8], audience: Audience) {
-        self.gate
-            .wrote(db, self.ks.hash_of(db, key), self.turn.batch);
-        if self.settings.eviction.policy.is_lrm() && !self.expires {
-            evict::record_modification(self.ks, db, key, self.now);
-        }
-        if audience.watchers {
-            self.notify_watchers(db, key);
-        }
-        if audience.waiters {
-            self.blocking.touch(db, key);
-        }
-    }
-
-    fn record_db_write(&mut self, db: u32) {
-        self.gate.wrote_db(db, self.turn.batch);
-        self.tracking.touch_all();
-        self.blocking.touch_db(db);
-    }
-
-    /// Triggers WATCH and client tracking for a key, without changing it. Commands call this where
-    /// Redis counts a write even though the data is unchanged.
-    pub(crate) fn touched(&mut self, db: u32, key: &[u8]) {
-        self.record.touched();
-        if !Locks::of(self.ks).is_tentative {
-            self.notify_watchers(db, key);
-        }
-    }
-
-    fn notify_watchers(&mut self, db: u32, key: &[u8]) {
-        let sender = if self.script || self.expires {
-            0
-        } else {
-            self.client
-        };
-        self.tracking.touch(key, self.client, sender);
-
-        if !self.watches.is_empty() {
-            let after = match self.ks.key(db, key) {
-                Some(_) => State::Present,
-                None => State::Absent,
-            };
-            self.watches.touch(db, key, after);
-        }
     }
 
     /// Blocks the client. The command must return immediately, without writing a reply.
@@ -657,6 +426,7 @@ impl Ctx<'_> {
             && enabled & (notify::KEYSPACE | notify::KEYEVENT) != 0
             && !self.standby
         {
+            self.turn.notifications += 1;
             self.turn.events.push(Event::Keyspace {
                 class,
                 event,

@@ -12,7 +12,7 @@ pub(crate) mod sort;
 mod tests;
 
 use super::table::{Command, ReadCommand};
-pub use dump::{build, used};
+pub use dump::{access_of, build, used};
 pub use rename::destination_database;
 
 pub(crate) const COMMANDS: &[Command] = &[

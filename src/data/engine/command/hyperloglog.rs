@@ -11,6 +11,11 @@ mod estimate;
 mod hash;
 mod sketch;
 mod sparse;
+mod union;
+
+use std::ops::Range;
+
+use smallvec::SmallVec;
 
 use pontoon_keyspace::types::View;
 use pontoon_resp::ReplyBuffer;
@@ -19,8 +24,8 @@ use super::settings::notify;
 use super::string::bytes_of;
 use super::table::{Command, command};
 use super::{Args, CommandError, Ctx};
-use estimate::Histogram;
-use sketch::{Encoding, REGISTERS, Sketch};
+use sketch::{Encoding, Sketch};
+use union::Union;
 
 pub(crate) const COMMANDS: &[Command] =
     &[PFADD, PFCOUNT, debug::PFDEBUG, PFMERGE, debug::PFSELFTEST];
@@ -28,7 +33,7 @@ pub(crate) const COMMANDS: &[Command] =
 /// Changed bytes that are at most this many bytes apart are written by a single mutation.
 const GAP_MAX: usize = 256;
 /// The size of the blocks that are compared to find changed bytes.
-const DIFF_BLOCK_LEN: usize = 128;
+const DIFF_BLOCK_LEN: usize = 256;
 
 const PFADD: Command = command! {
     name: "pfadd",
@@ -66,16 +71,15 @@ fn pfadd(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(),
         }
     }
 
-    let old = load(string)?;
-    let mut sketch = old.clone().unwrap_or_else(Sketch::empty);
-    let mut changed = old.is_none();
+    let mut sketch = load(string)?;
+    let mut changed = string.is_none();
     for (register, run) in updates {
         changed |= sketch.raise(register, run, bytes_max)?;
     }
 
     if changed {
         sketch.invalidate_count();
-        write(ctx, key, old.as_ref(), &sketch)?;
+        write(ctx, key, &sketch)?;
         ctx.notify(notify::STRING, "pfadd", key);
     }
     out.int(i64::from(changed));
@@ -104,11 +108,7 @@ const PFCOUNT: Command = command! {
 /// several keys, the count of their union is computed each time.
 fn pfcount(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
     if args.len() > 2 {
-        let mut union = Union::new();
-        for key in &args[1..] {
-            union.add(bytes_of(ctx.find(key))?)?;
-        }
-        out.int(Histogram::of(&union.registers).estimate() as i64);
+        out.int(union_of(ctx, &args[1..])?.estimate() as i64);
         return Ok(());
     }
 
@@ -150,98 +150,77 @@ const PFMERGE: Command = command! {
 /// destination.
 fn pfmerge(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
     let key = args[1];
-    let mut union = Union::new();
-    for key in &args[1..] {
-        union.add(bytes_of(ctx.find(key))?)?;
-    }
+    let union = union_of(ctx, &args[1..])?;
 
     let bytes_max = ctx.settings.hll_sparse_bytes_max;
-    let old = load(bytes_of(ctx.find_write(key))?)?;
-    let mut sketch = old.clone().unwrap_or_else(Sketch::empty);
-    if union.any_dense {
+    let mut sketch = load(bytes_of(ctx.find_write(key))?)?;
+    if union.has_dense_source {
         sketch.make_dense()?;
     }
-    sketch.raise_to(&union.registers, bytes_max)?;
+    sketch.raise_to(&union, bytes_max)?;
     sketch.invalidate_count();
 
-    write(ctx, key, old.as_ref(), &sketch)?;
+    write(ctx, key, &sketch)?;
     ctx.notify(notify::STRING, "pfadd", key);
     out.ok();
     Ok(())
 }
 
-/// The register-wise maximum of several HyperLogLogs.
-struct Union {
-    registers: Vec<u8>,
-    any_dense: bool,
-}
-
-impl Union {
-    fn new() -> Self {
-        Union {
-            registers: vec![0; REGISTERS],
-            any_dense: false,
+fn union_of(ctx: &mut Ctx<'_>, keys: Args<'_>) -> Result<Union, CommandError> {
+    let mut union = Union::new();
+    for key in keys {
+        if let Some(bytes) = bytes_of(ctx.find(key))? {
+            union.add(&bytes)?;
         }
     }
-
-    fn add(&mut self, string: Option<View<'_>>) -> Result<(), CommandError> {
-        let Some(bytes) = string else {
-            return Ok(());
-        };
-        if sketch::check(&bytes)? == Encoding::Dense {
-            self.any_dense = true;
-            dense::merge_into(sketch::registers(&bytes), &mut self.registers);
-            return Ok(());
-        }
-
-        let mut at = 0;
-        sketch::for_each_run(&bytes, |value, len| {
-            for register in &mut self.registers[at..at + len] {
-                *register = value.max(*register);
-            }
-            at += len;
-        })?;
-        Ok(())
-    }
+    Ok(union)
 }
 
-/// Copies a key's HyperLogLog so that it can be modified.
-fn load(string: Option<View<'_>>) -> Result<Option<Sketch>, CommandError> {
-    string.map(|string| Sketch::load(&string)).transpose()
+/// Copies a key's HyperLogLog so that it can be modified. A missing key has an empty one.
+fn load(string: Option<View<'_>>) -> Result<Sketch, CommandError> {
+    string.map_or_else(|| Ok(Sketch::empty()), |string| Sketch::load(&string))
 }
 
 /// Writes the changed bytes of a HyperLogLog. At least one byte is written, so that the key's
 /// watchers are always notified.
-fn write(
-    ctx: &mut Ctx<'_>,
-    key: &[u8],
-    old: Option<&Sketch>,
-    new: &Sketch,
-) -> Result<(), CommandError> {
-    let old = old.map_or(&b""[..], Sketch::bytes);
+fn write(ctx: &mut Ctx<'_>, key: &[u8], new: &Sketch) -> Result<(), CommandError> {
+    let stored = ctx.peek_key(ctx.db, key);
+    let old = stored.and_then(|stored| stored.string());
+    let old = old.as_deref().unwrap_or_default();
     let new = new.bytes();
     if new.len() < old.len() {
         // The value shrank because sparse opcodes were merged. A range write cannot shorten a
         // string, so replace the whole value.
-        let expire_at = ctx
-            .peek_entry(ctx.db, key)
-            .map_or(0, |entry| entry.expire_at);
+        let expire_at = stored.map_or(0, |stored| stored.expire_at());
         return ctx.set_string(key, new, expire_at);
     }
 
-    let blocks = (0..new.len()).step_by(DIFF_BLOCK_LEN);
-    let blocks = blocks.map(|at| at..new.len().min(at + DIFF_BLOCK_LEN));
-    let blocks = blocks.filter(|block| old.get(block.clone()) != new.get(block.clone()));
-    let mut changed = blocks.flatten().filter(|&at| old.get(at) != Some(&new[at]));
-
-    let first = changed.next().unwrap_or(sketch::COUNT_OFFSET);
-    let mut run = first..first + 1;
-    for at in changed {
-        if at - run.end > GAP_MAX {
-            ctx.set_range(key, run.start, &new[run.clone()])?;
-            run = at..at;
-        }
-        run.end = at + 1;
+    let mut ranges = changed_ranges(old, new);
+    if ranges.is_empty() {
+        ranges.push(sketch::COUNT_OFFSET..sketch::COUNT_OFFSET + 1);
     }
-    ctx.set_range(key, run.start, &new[run])
+    for range in ranges {
+        ctx.set_range(key, range.start, &new[range])?;
+    }
+    Ok(())
+}
+
+/// Returns the ranges in which `new` differs from `old`, which is no longer.
+fn changed_ranges(old: &[u8], new: &[u8]) -> SmallVec<Range<usize>, 4> {
+    let mut ranges = SmallVec::<Range<usize>, 4>::new();
+    let differs = |at: &usize| old.get(*at) != new.get(*at);
+    for start in (0..new.len()).step_by(DIFF_BLOCK_LEN) {
+        let mut block = start..new.len().min(start + DIFF_BLOCK_LEN);
+        if old.get(block.clone()) == new.get(block.clone()) {
+            continue;
+        }
+
+        let first = block.find(differs).unwrap_or(start);
+        let end = block.rfind(differs).unwrap_or(first) + 1;
+        match ranges.last_mut() {
+            Some(last) if first - last.end <= GAP_MAX => last.end = end,
+            _ => ranges.push(first..end),
+        }
+    }
+    ranges
 }

@@ -146,22 +146,32 @@ fn push(
         list => list.map_or(0, |list| list.len()),
     };
 
-    for value in &args[2..] {
-        push_element(ctx, key, end, value)?;
-    }
+    push_elements(ctx, key, end, &args[2..])?;
     out.len_int(len + args.len() - 2);
     ctx.notify(notify::LIST, end.push_event(), key);
     Ok(())
 }
 
-/// Pushes an element without raising a keyspace notification.
-fn push_element(ctx: &mut Ctx<'_>, key: &[u8], end: End, value: &[u8]) -> Result<(), CommandError> {
-    ctx.mutate(Mutation::ListPush {
-        db: ctx.db,
+/// Pushes elements without raising a keyspace notification.
+fn push_elements(
+    ctx: &mut Ctx<'_>,
+    key: &[u8],
+    end: End,
+    values: &[impl AsRef<[u8]>],
+) -> Result<(), CommandError> {
+    let db = ctx.db;
+    let mut pushes = values.iter().map(|value| Mutation::ListPush {
+        db,
         key,
         front: end.is_front(),
-        value,
-    })
+        value: value.as_ref(),
+    });
+
+    // One mutation needs no look at the list.
+    if pushes.len() == 1 {
+        return pushes.try_for_each(|push| ctx.mutate(push));
+    }
+    ctx.mutate_elements(key, pushes, |_, push| Some(push))
 }
 
 /// Removes `count` elements from one end without raising a keyspace notification.

@@ -13,23 +13,24 @@
 pub mod append;
 pub(crate) mod applied;
 mod changes;
+mod commands;
 mod rewrite;
-
-use std::collections::VecDeque;
 
 use bytes::Bytes;
 
+use pontoon_keyspace::clock_offset::ClockOffset;
 use pontoon_keyspace::mutation::Mutation;
+use pontoon_keyspace::mutation::codec::Reader;
+use pontoon_keyspace::types::{Stream, View};
+use pontoon_keyspace::{KeyRef, Keyspace};
+use pontoon_resp::number::format_u64;
+use pontoon_resp::put_request;
 
-use super::Args;
+use self::append::put_select;
 use super::table::Spec;
+use super::{Args, Settings};
 
-/// One command in the replication stream, and its database.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Op {
-    pub db: u32,
-    pub args: Vec<Bytes>,
-}
+pub use commands::{Commands, Op};
 
 /// A group of commands in the replication stream that take effect together, such as those of one
 /// transaction or script.
@@ -38,30 +39,14 @@ pub struct Unit {
     /// The unit's sequence number. It is used to skip the units that a replica's initial snapshot
     /// already includes.
     pub number: u64,
-    pub ops: Vec<Op>,
-    /// Whether the commands are wrapped in MULTI and EXEC.
-    pub together: bool,
+    /// The requests in RESP, including SELECT, MULTI and EXEC.
+    pub requests: Bytes,
+    /// The database that is selected after them.
+    pub db: Option<u32>,
 }
 
-impl Unit {
-    /// Calls `send` with each command in order, including MULTI and EXEC if `together` is set.
-    pub fn requests(&self, mut send: impl FnMut(&[Bytes])) {
-        if self.together {
-            send(&[Bytes::from_static(b"MULTI")]);
-        }
-        self.ops.iter().for_each(|op| send(&op.args));
-        if self.together {
-            send(&[Bytes::from_static(b"EXEC")]);
-        }
-    }
-}
-
-/// Returns the length in bytes of a request's RESP encoding.
-fn request_len(words: &[Bytes]) -> u64 {
-    let header = |n: usize| 4 + u64::from(n.checked_ilog10().unwrap_or(0));
-    let word = |word: &Bytes| header(word.len()) + word.len() as u64 + 2;
-    header(words.len()) + words.iter().map(word).sum::<u64>()
-}
+/// The database, key and hash field of something that has expired.
+type Expired = (u32, Box<[u8]>, Option<Box<[u8]>>);
 
 /// Records the commands to send to Redis replicas as the next [`Unit`], and tracks the replication
 /// stream's offset.
@@ -71,10 +56,10 @@ pub struct Record {
     pub on: bool,
     has_replicas: bool,
     is_logged: bool,
-    ops: Vec<Op>,
-    /// The (database, key, hash field) of everything that expired during the current command, in
-    /// order. A DEL or HDEL is already recorded for each, so their mutations are skipped.
-    expired: VecDeque<(u32, Bytes, Option<Bytes>)>,
+    pub(crate) commands: Commands,
+    /// Everything that expired during the current command, in order. A DEL or HDEL is already
+    /// recorded for each, so their mutations are skipped.
+    expired: Vec<Expired>,
     /// Whether replicas receive the current command's mutations instead of the command itself.
     by_changes: bool,
     /// See [`Record::group_advanced`].
@@ -112,37 +97,9 @@ impl Record {
         self.on = is_logged || self.has_replicas;
     }
 
-    pub(crate) fn ops(&self) -> &[Op] {
-        &self.ops
-    }
-
     /// Whether the current command needs no record unless it has made a mutation.
     pub(crate) fn is_untouched(&self) -> bool {
         !self.touched && self.replacement.is_empty()
-    }
-
-    /// The number of recorded commands, for [`Record::truncate`].
-    pub(crate) fn len(&self) -> usize {
-        self.ops.len()
-    }
-
-    /// Whether no command was recorded since the last call of [`Record::end`].
-    pub(crate) fn is_empty(&self) -> bool {
-        self.ops.is_empty()
-    }
-
-    /// Discards all but the first `len` recorded commands.
-    pub(crate) fn truncate(&mut self, len: usize) {
-        self.ops.truncate(len);
-    }
-
-    /// Like [`Record::truncate`], but returns the commands, for [`Record::extend`].
-    pub(crate) fn split_off(&mut self, len: usize) -> Vec<Op> {
-        self.ops.split_off(len)
-    }
-
-    pub(crate) fn extend(&mut self, commands: Vec<Op>) {
-        self.ops.extend(commands);
     }
 
     /// Returns the sequence number of the last finished [`Unit`].
@@ -153,24 +110,20 @@ impl Record {
     /// Records a DEL or UNLINK for an evicted or expired key. If `expired` is set, the deletion is
     /// left out of the current command's own mutations, so that it is not sent twice.
     pub fn deleted(&mut self, db: u32, key: &[u8], unlink: bool, expired: bool) {
-        let key = Bytes::copy_from_slice(key);
-        let args = vec![Bytes::from_static(delete_command(unlink)), key.clone()];
-        self.ops.push(Op { db, args });
+        self.commands.push(db, &[delete_command(unlink), key]);
         if expired {
-            self.expired.push_back((db, key, None));
+            self.expired.push((db, key.into(), None));
         }
     }
 
     /// Records the deletion of expired hash fields.
     pub(crate) fn fields_deleted(&mut self, db: u32, key: &[u8], fields: &[Box<[u8]>]) {
-        let mut args = command(&[b"HDEL", key]);
+        let mut words = vec![b"HDEL", key];
         for field in fields {
-            let field = Bytes::copy_from_slice(field);
-            self.expired
-                .push_back((db, args[1].clone(), Some(field.clone())));
-            args.push(field);
+            self.expired.push((db, key.into(), Some(field.clone())));
+            words.push(field);
         }
-        self.ops.push(Op { db, args });
+        self.commands.push(db, &words);
     }
 
     /// Records that XREADGROUP has moved a group past `count` entries, as a read of those entries.
@@ -187,10 +140,10 @@ impl Record {
         no_ack: bool,
     ) {
         if self.on && (no_ack || self.keeps_read_counts) {
-            let mut args = command(&[b"XREADGROUP", b"GROUP", group, consumer]);
-            args.extend(command(&[b"COUNT", &number(count), b"NOACK"]));
-            args.extend(command(&[b"STREAMS", key, b">"]));
-            self.ops.push(Op { db, args });
+            let count = format_u64(count as u64);
+            let reader: [&[u8]; _] = [b"XREADGROUP", b"GROUP", group, consumer];
+            let options: [&[u8]; _] = [b"COUNT", &count, b"NOACK", b"STREAMS", key, b">"];
+            self.commands.push(db, &[&reader[..], &options].concat());
         }
     }
 
@@ -202,7 +155,7 @@ impl Record {
     /// See [`super::Ctx::propagate_as`].
     pub(crate) fn replace_by(&mut self, db: u32, words: &[&[u8]]) {
         if self.on {
-            self.replacement.push((db, command(words)));
+            self.replacement.push(db, words);
         }
     }
 
@@ -211,7 +164,7 @@ impl Record {
         self.expired.clear();
         self.touched = false;
         self.by_changes = false;
-        self.replacement.clear();
+        self.replacement.truncate(0);
     }
 
     /// Marks the current command as a write, even if it makes no mutation.
@@ -220,96 +173,71 @@ impl Record {
     }
 
     /// Records a finished command, in a form that a replica can run deterministically.
-    pub(crate) fn add_command(&mut self, done: &Done<'_>) {
-        let mut expired = std::mem::take(&mut self.expired);
-        let changes: Vec<Mutation<'_>> = done
-            .changes
-            .iter()
-            .filter(|m| {
-                let deleted = match **m {
-                    Mutation::Del { db, key } => (db, key, None),
-                    Mutation::HashDel { db, key, field } => (db, key, Some(field)),
-                    _ => return true,
-                };
-                let next = expired.front();
-                let is_expiry = next.is_some_and(|(d, k, f)| (*d, &k[..], f.as_deref()) == deleted);
-                if is_expiry {
-                    expired.pop_front();
-                }
-                !is_expiry
-            })
-            .copied()
-            .collect();
-
-        let touched = std::mem::take(&mut self.touched);
-        let by_changes = std::mem::take(&mut self.by_changes);
-        let replacement = std::mem::take(&mut self.replacement);
-        let commands = if done.reply.first() == Some(&b'-') && changes.is_empty() {
-            Commands::new()
-        } else if by_changes {
-            let mut commands = done.commands_for(&changes);
-            commands.extend(replacement);
-            commands
-        } else if replacement.is_empty() {
-            done.to_commands(&changes, touched)
-        } else {
-            replacement
+    pub(crate) fn add_command(&mut self, executed: Executed<'_>) {
+        let done = Done {
+            executed,
+            expired: &self.expired,
         };
+        let commands = &mut self.commands;
+        let has_changes = done.changes().next().is_some();
 
-        self.ops
-            .extend(commands.into_iter().map(|(db, args)| Op { db, args }));
+        if has_changes || done.reply.first() != Some(&b'-') {
+            if self.by_changes {
+                done.put_changes(commands);
+            } else if self.replacement.is_empty() {
+                done.put_commands(has_changes || self.touched, commands);
+            }
+            commands.extend(self.replacement.iter());
+        }
+        self.begin();
     }
 
     /// Takes the commands recorded so far as one [`Unit`], and advances the stream's offset.
-    /// Returns `None` if nothing was recorded.
+    /// Returns `None` if nothing was recorded, or only a log needs it.
     pub(crate) fn end(&mut self, together: bool) -> Option<Unit> {
-        if self.ops.is_empty() {
-            return None;
-        }
+        let is_needed = !self.commands.is_empty() && (self.has_replicas || !self.is_logged);
+        let unit = is_needed.then(|| self.next_unit(together));
+        // This clears `expired` too: background expiry adds to it outside any command, where
+        // `begin` is not called.
+        self.clear();
+        unit
+    }
 
-        // Clear `expired` here too: background expiry adds to it outside any command, where `begin`
-        // is not called.
-        self.expired.clear();
-        if self.is_logged && !self.has_replicas {
-            self.ops.clear();
-            return None;
-        }
-        self.number += 1;
-
+    fn next_unit(&mut self, together: bool) -> Unit {
         // A replica without the search module would discard a whole transaction that has a search
         // command, including its writes to keys.
-        let has_search = self.ops.iter().any(is_search_command);
-        let mut unit = Unit {
-            number: self.number,
-            together: together && self.ops.len() > 1 && !has_search,
-            ops: Vec::with_capacity(self.ops.len()),
-        };
-        for mut op in std::mem::take(&mut self.ops) {
-            let mut renames = self.renames.iter();
-            if let Some((_, new)) = renames.find(|(name, _)| super::args::is(&op.args[0], name)) {
-                op.args[0] = Bytes::copy_from_slice(new);
-            }
+        let ops = self.commands.iter();
+        let is_transaction =
+            together && self.commands.len() > 1 && !ops.clone().any(Op::is_search_command);
+
+        let mut requests = Vec::with_capacity(self.commands.bytes());
+        if is_transaction {
+            put_request(&mut requests, &["MULTI"]);
+        }
+        for op in ops {
             if self.db.replace(op.db) != Some(op.db) {
-                let args = command(&[b"SELECT", &number(op.db)]);
-                unit.ops.push(Op { db: op.db, args });
+                put_select(&mut requests, op.db);
             }
-            unit.ops.push(op);
+            op.put_renamed(&mut requests, &self.renames);
+        }
+        if is_transaction {
+            put_request(&mut requests, &["EXEC"]);
         }
 
-        unit.requests(|words| self.offset += request_len(words));
-        Some(unit)
+        self.number += 1;
+        self.offset += requests.len() as u64;
+        Unit {
+            number: self.number,
+            requests: requests.into(),
+            db: self.db,
+        }
     }
 
     /// Discards the recorded commands, because they will not commit.
     pub fn clear(&mut self) {
-        self.ops.clear();
+        self.commands.truncate(0);
         self.expired.clear();
     }
-}
-
-fn is_search_command(op: &Op) -> bool {
-    let prefix = op.args.first().and_then(|name| name.get(..3));
-    prefix.is_some_and(|prefix| prefix.eq_ignore_ascii_case(b"ft."))
 }
 
 fn delete_command(unlink: bool) -> &'static [u8] {
@@ -318,34 +246,85 @@ fn delete_command(unlink: bool) -> &'static [u8] {
 
 /// An executed command with its mutations and reply, from which the commands for Redis replicas are
 /// derived.
-pub(crate) struct Done<'a> {
+#[derive(Clone, Copy)]
+pub(crate) struct Executed<'a> {
     pub spec: &'static Spec,
     pub args: Args<'a>,
     pub db: u32,
-    pub changes: Vec<Mutation<'a>>,
+    /// The command's mutations, encoded.
+    pub mutations: &'a [u8],
+    /// Whether they come from a volatile batch, which lists a long string as an empty one.
+    pub is_volatile: bool,
     /// The command's reply, encoded in RESP.
     pub reply: &'a [u8],
-    /// lazyfree-lazy-expire: send UNLINK instead of DEL for an expired key.
-    pub unlink_expired: bool,
-    /// lazyfree-lazy-server-del: send UNLINK instead of DEL for an implicitly deleted key.
-    pub unlink_replaced: bool,
+    /// The data as the command has left it.
+    pub keyspace: &'a Keyspace,
+    pub settings: &'a Settings,
+}
+
+/// An executed command, with what has expired while it ran.
+struct Done<'a> {
+    executed: Executed<'a>,
+    expired: &'a [Expired],
+}
+
+impl<'a> std::ops::Deref for Done<'a> {
+    type Target = Executed<'a>;
+
+    fn deref(&self) -> &Executed<'a> {
+        &self.executed
+    }
+}
+
+impl<'a> Done<'a> {
+    /// The command's mutations in cluster time, without the deletions of what has expired.
+    fn changes(&self) -> impl Iterator<Item = Mutation<'a>> + use<'a> {
+        let offset = ClockOffset::of(self.keyspace);
+        let mut expired = self.expired.iter().peekable();
+        let mutations = Reader::new(self.mutations).map_while(Result::ok);
+        let own = mutations.filter(move |mutation| {
+            let deleted = match *mutation {
+                Mutation::Del { db, key } => (db, key, None),
+                Mutation::HashDel { db, key, field } => (db, key, Some(field)),
+                _ => return true,
+            };
+            let is_it = |(db, key, field): &&Expired| (*db, &**key, field.as_deref()) == deleted;
+            expired.next_if(is_it).is_none()
+        });
+        own.map(move |mutation| offset.mutation_to_cluster(mutation))
+    }
+
+    /// Adds a command for each of the [`Self::changes`].
+    fn put_changes(&self, out: &mut Commands) {
+        changes::translate(&self.complete_changes(), self.stream_len(), out);
+    }
+
+    /// Collects the [`Self::changes`]. A string that the batch may have left out gets the key's
+    /// final value, which the later changes of that key leave as it is.
+    fn complete_changes(&self) -> Vec<Mutation<'a>> {
+        let mut changes: Vec<_> = self.changes().collect();
+        for change in &mut changes {
+            if let Mutation::StrSet { db, key, value, .. } = change
+                && self.is_volatile
+                && value.is_empty()
+                && let Some(View::Bytes(string)) =
+                    self.keyspace.key(*db, key).and_then(|key| key.string())
+            {
+                *value = string;
+            }
+        }
+        changes
+    }
+
     /// The number of entries in the command's first key if that is a stream, and otherwise 0.
-    pub stream_len: usize,
-    /// The expiry time of the command's first key.
-    pub expire_at: u64,
-}
+    fn stream_len(&self) -> usize {
+        match self.first_key() {
+            Some(KeyRef::Entry(entry)) => entry.value().as_stream().map_or(0, Stream::len),
+            _ => 0,
+        }
+    }
 
-/// A list of commands, each as a database index and its arguments.
-type Commands = Vec<(u32, Vec<Bytes>)>;
-
-fn command(parts: &[&[u8]]) -> Vec<Bytes> {
-    parts.iter().map(|p| Bytes::copy_from_slice(p)).collect()
-}
-
-fn number(n: impl std::fmt::Display) -> Vec<u8> {
-    n.to_string().into_bytes()
-}
-
-fn id_text(id: u128) -> Vec<u8> {
-    format!("{}-{}", (id >> 64) as u64, id as u64).into_bytes()
+    fn first_key(&self) -> Option<KeyRef<'a>> {
+        self.keyspace.key(self.db, self.args.get(1)?)
+    }
 }

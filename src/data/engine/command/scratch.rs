@@ -30,6 +30,13 @@ pub(crate) fn check_sources(count: usize) -> Result<(), CommandError> {
     check::<[u8; UNPACKED_BYTES]>(count)
 }
 
+/// Fails unless the memory budget has room to build a collection of `count` elements, which have
+/// `bytes` in all.
+pub(crate) fn check_collection(count: usize, bytes: usize) -> Result<(), CommandError> {
+    const ELEMENT_OVERHEAD: usize = 64;
+    check::<u8>(bytes + bytes / 4 + count * ELEMENT_OVERHEAD)
+}
+
 /// Sums small allocations, and checks the budget once per `memory::STEP` bytes.
 #[derive(Default)]
 pub(crate) struct Meter(usize);

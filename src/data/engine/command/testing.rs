@@ -328,3 +328,17 @@ impl Shell {
         assert_eq!(self.ks.bytes(), bytes, "{name}: the bytes counted");
     }
 }
+
+/// Returns the words of each request in a unit of the replication stream.
+pub fn requests_of(unit: &super::propagate::Unit) -> Vec<Vec<Vec<u8>>> {
+    let mut rest = &unit.requests[..];
+    let mut requests = Vec::new();
+    while let Some((request, len)) = pontoon_resp::parse_value(rest).expect("RESP") {
+        let words = request.as_slice().expect("an array").iter();
+        requests.push(Vec::from_iter(
+            words.flat_map(|word| word.as_bytes().map(<[u8]>::to_vec)),
+        ));
+        rest = &rest[len..];
+    }
+    requests
+}

@@ -5,7 +5,7 @@
 //!
 //! Invariants: all commands parse their ranges into a [`range::Range`], and format their lists of
 //! members with a [`Shape`]. A mutation holds exactly the score that later reads return, including
-//! the sign of zero: see [`put`].
+//! the sign of zero: see [`stored_score`].
 
 pub(crate) mod add;
 mod algebra;
@@ -18,9 +18,11 @@ pub(crate) mod remove;
 mod tests;
 mod waiting;
 
-use pontoon_keyspace::mutation::Mutation;
+use pontoon_keyspace::rdb;
+use pontoon_keyspace::types::{Limits, ZSet};
 use pontoon_resp::ReplyBuffer;
 
+use super::scratch;
 use super::settings::notify;
 use super::table::{Command, ReadCommand};
 use super::{CommandError, Ctx};
@@ -120,72 +122,47 @@ fn emit<M: AsRef<[u8]>>(
     }
 }
 
-/// Adds a member or changes its score.
+/// Returns the score that a member has once it is added with `score`.
 ///
 /// Redis turns -0 into 0 in a listpack but not in a skiplist, and clients can see the difference.
 /// The score is normalized here, so that the mutation carries its final value.
-fn put(ctx: &mut Ctx<'_>, key: &[u8], member: &[u8], score: f64) -> Result<(), CommandError> {
-    let negative_zero = score == 0.0 && score.is_sign_negative();
-    let score = if negative_zero && !is_skiplist_with(ctx, key, member)? {
+fn stored_score(zset: Option<&ZSet>, member: &[u8], score: f64, limits: &Limits) -> f64 {
+    if score != 0.0 || score.is_sign_positive() {
+        return score;
+    }
+
+    let len = zset.map_or(0, ZSet::len);
+    let is_listpack = zset.is_none_or(|z| z.encoding() == "listpack");
+    let fits =
+        len < limits.zset_max_listpack_entries && member.len() <= limits.zset_max_listpack_value;
+    let exists = zset.is_some_and(|z| z.score(member).is_some());
+    if is_listpack && (fits || exists) {
         0.0
     } else {
         score
-    };
-    ctx.mutate(Mutation::ZSetAdd {
-        db: ctx.db,
-        key,
-        member,
-        score,
-    })
+    }
 }
 
-/// Whether the sorted set has the skiplist encoding once it contains `member`.
-fn is_skiplist_with(ctx: &Ctx<'_>, key: &[u8], member: &[u8]) -> Result<bool, CommandError> {
-    let zset = ctx.peek_zset(key)?;
-    let len = zset.map_or(0, |z| z.len());
-    let is_listpack = zset.is_none_or(|z| z.encoding() == "listpack");
-    let fits = len < ctx.ks.limits.zset_max_listpack_entries
-        && member.len() <= ctx.ks.limits.zset_max_listpack_value;
-    let exists = zset.is_some_and(|z| z.score(member).is_some());
-    Ok(!is_listpack || !(fits || exists))
+/// Builds the sorted set that a command stores, from distinct members in ascending order.
+pub(crate) fn build<'a, I>(members: impl Fn() -> I, limits: &Limits) -> Result<ZSet, CommandError>
+where
+    I: ExactSizeIterator<Item = (&'a [u8], f64)>,
+{
+    let lens = members().map(|(member, _)| member.len());
+    let (bytes, len_max) = lens.fold((0, 0), |(sum, max), len| (sum + len, len.max(max)));
+    scratch::check_collection(members().len(), bytes)?;
+    Ok(ZSet::of_sorted(members(), len_max, limits))
 }
 
-/// Replaces a key of any type with a sorted set of `members`, and raises the keyspace notification
-/// `event`. If there are no members, deletes the key instead.
-pub(crate) fn replace(
+/// Replaces a key of any type with a sorted set, raises the keyspace notification `event`, and
+/// replies with the number of members. If there are none, deletes the key instead.
+pub(crate) fn store(
     ctx: &mut Ctx<'_>,
     key: &[u8],
-    members: &[Member],
+    zset: ZSet,
     event: &'static str,
+    out: &mut ReplyBuffer,
 ) -> Result<(), CommandError> {
-    let deleted = ctx.delete(key)?;
-    if members.is_empty() {
-        if deleted {
-            ctx.notify(notify::GENERIC, "del", key);
-        }
-        return Ok(());
-    }
-
-    // The final encoding determines whether -0 keeps its sign (see `put`).
-    let limits = ctx.ks.limits;
-    let is_skiplist = members.len() > limits.zset_max_listpack_entries
-        || members
-            .iter()
-            .any(|(m, _)| m.len() > limits.zset_max_listpack_value);
-
-    for (member, score) in members {
-        let score = if *score == 0.0 && !is_skiplist {
-            0.0
-        } else {
-            *score
-        };
-        ctx.mutate(Mutation::ZSetAdd {
-            db: ctx.db,
-            key,
-            member,
-            score,
-        })?;
-    }
-    ctx.notify(notify::ZSET, event, key);
-    Ok(())
+    out.len_int(zset.len());
+    ctx.store_result(key, rdb::Value::ZSet(zset), (notify::ZSET, event))
 }

@@ -61,8 +61,10 @@ impl Pair {
         state.set_event_sink(Box::new(move |events| {
             for event in events {
                 if let Event::Propagate(unit) = event {
-                    let line = |words: &[Bytes]| String::from_utf8(words.join(&b' ')).unwrap();
-                    unit.requests(|words| stream.lock().push(line(words)));
+                    for words in crate::command::testing::requests_of(&unit) {
+                        let line = String::from_utf8(words.join(&b' ')).unwrap();
+                        stream.lock().push(line);
+                    }
                 }
             }
         }));

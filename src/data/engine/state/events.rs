@@ -33,10 +33,7 @@ pub fn count_since(state: &mut EngineState, savepoint: &Savepoint) {
     let sizes = events.map(|event| match event {
         Event::Keyspace { key, .. } => size_of::<Event>() + key.len(),
         Event::SubscriptionChange(_) => size_of::<Event>(),
-        Event::Propagate(unit) => {
-            let args = unit.ops.iter().flat_map(|op| &op.args);
-            args.map(|arg| size_of_val(arg) + arg.len()).sum()
-        }
+        Event::Propagate(unit) => size_of::<Event>() + unit.requests.len(),
         // `publish` has counted a message, and the tracking table limits invalidations.
         Event::Publish { .. } | Event::Invalidate(_) | Event::StreamEnds => 0,
     });

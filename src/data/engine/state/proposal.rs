@@ -115,11 +115,12 @@ impl EngineState {
     }
 
     /// Whether the pending batch's proposal may be delayed to collect more asynchronous writes,
-    /// because no client or subscriber waits for its commit.
+    /// because no client waits for its commit. Keyspace notifications may be delayed, but published
+    /// messages may not.
     fn is_deferred(&self) -> bool {
         self.async_writes.may_defer(self.pending.batch)
             && !self.commits.waiters.contains_key(&self.pending.batch)
-            && self.pending.events.is_empty()
+            && self.pending.events.len() <= self.pending.notifications
             && self.pending_bytes() < DEFERRED_BYTES_MAX
     }
 

@@ -27,7 +27,7 @@ use super::tentative::Changes;
 use super::{Receipt, decisions, delete, depend_on, mark_step, put, queue};
 use crate::EngineState;
 use crate::command::CommandError;
-use crate::command::propagate::{Op, applied};
+use crate::command::propagate::{Commands, applied};
 use crate::region::is_standby;
 use crate::state::events;
 
@@ -54,7 +54,7 @@ pub struct Part {
     changes: Changes,
     summary: step::Summary,
     /// The changes as commands for Redis replicas, if they are known.
-    commands: Option<Vec<Op>>,
+    commands: Option<Commands>,
     /// The internal time that all steps see, so that no key expires between them.
     now_ms: u64,
     /// The transaction's time, in cluster time, or 0 until its coordinator has chosen one.
@@ -114,7 +114,7 @@ impl Part {
             is_locked: false,
             changes: Changes::default(),
             summary: step::Summary::default(),
-            commands: Some(Vec::new()),
+            commands: Some(Commands::default()),
             now_ms: state.now_ms(),
             agreed_ms: 0,
             active_us: 0,
@@ -288,7 +288,7 @@ impl Part {
         if state.record.on {
             let derived = || applied::commands_of(&state.ks, &self.changes.mutations);
             match self.commands.take().or_else(derived) {
-                Some(commands) => state.record.extend(commands),
+                Some(commands) => state.record.commands.extend(commands.iter()),
                 None => state.transactions.parts.has_stream_gap = true,
             }
         }

@@ -366,9 +366,11 @@ fn redis_replicas_get_the_changes_of_a_part_without_commands() {
         let Some(Event::Propagate(unit)) = state.pending.events.pop() else {
             panic!("{change} is not propagated");
         };
-        assert_eq!(unit.ops[unit.ops.len() - 1].args[0], last_command);
-        for op in unit.ops.iter().filter(|op| op.args[0] != "SELECT") {
-            let args: Vec<&[u8]> = op.args.iter().map(|arg| &arg[..]).collect();
+        let mut requests = crate::command::testing::requests_of(&unit);
+        requests.retain(|words| !matches!(&words[0][..], b"SELECT" | b"MULTI" | b"EXEC"));
+        assert_eq!(requests[requests.len() - 1][0], last_command.as_bytes());
+        for words in &requests {
+            let args: Vec<&[u8]> = words.iter().map(|word| &word[..]).collect();
             run_args(replica, &args).expect("runs");
         }
         assert_eq!(run(replica, read), run(state, read), "{change}");

@@ -16,7 +16,7 @@ use crate::compact::slab;
 use crate::compact::times::Times;
 use crate::tiering::Summary;
 use crate::types::{Hash, INLINE_MAX, List, Set, Small, Str, ZSet, alloc_size, packed};
-use crate::value::{Coll, Entry, TABLE_SLOT_BYTES, Value};
+use crate::value::{Coll, Entry, FIRST_UNSTORED_GENERATION, TABLE_SLOT_BYTES, Value};
 
 /// Maximum length of a packed record, in bytes. Most commands unpack the record into a copy first,
 /// so this limit bounds their cost.
@@ -27,6 +27,9 @@ const EDITED_LEN_MAX: usize = 512;
 /// The record of a collection with up to this many elements omits the sum of their digests, which
 /// is recomputed on unpacking.
 const RESUMMED_ELEMENTS_MAX: usize = 4;
+/// The first byte of the payload of a collection that is not stored. It would mean generation 0,
+/// which does not exist. The generation follows, without its high bit.
+const UNSTORED: u8 = 0;
 
 pub(crate) const ACCESS_LEN: usize = 4;
 const FIXED_LEN: usize = ACCESS_LEN + 1;
@@ -309,10 +312,15 @@ fn pack<T>(
     write_image: impl FnOnce(&T, usize, &mut Vec<u8>) -> bool,
     out: &mut Vec<u8>,
 ) -> bool {
-    let has_sum = elements > RESUMMED_ELEMENTS_MAX;
-    packed::put_len(out, collection.generation << 1 | u64::from(has_sum));
-    if has_sum {
-        out.extend_from_slice(&collection.sum.to_le_bytes());
+    if collection.is_stored() {
+        let has_sum = elements > RESUMMED_ELEMENTS_MAX;
+        packed::put_len(out, collection.generation << 1 | u64::from(has_sum));
+        if has_sum {
+            out.extend_from_slice(&collection.sum.to_le_bytes());
+        }
+    } else {
+        out.push(UNSTORED);
+        packed::put_len(out, collection.generation - FIRST_UNSTORED_GENERATION);
     }
     write_image(&collection.data, EDITED_LEN_MAX, out)
 }
@@ -330,6 +338,11 @@ fn unpack<T>(payload: &[u8], read_image: impl FnOnce(&[u8]) -> T) -> Box<Coll<T>
 /// its serialized elements.
 fn split_collection(payload: &[u8]) -> (u64, u64, &[u8]) {
     let (word, at) = packed::get_len(payload, 0);
+    if word == u64::from(UNSTORED) {
+        let (number, at) = packed::get_len(payload, at);
+        return (FIRST_UNSTORED_GENERATION + number, 0, &payload[at..]);
+    }
+
     let rest = &payload[at..];
     match rest.split_first_chunk() {
         Some((sum, image)) if word & 1 == 1 => (word >> 1, u64::from_le_bytes(*sum), image),

@@ -10,6 +10,7 @@ use super::estimator::{Estimate, Estimator, Model, Totals};
 use super::hints::Journal;
 use super::s3fifo::{self, S3Fifo};
 use super::{Policy, Ranking, Settings};
+use crate::apply::Apply;
 use crate::mutation::Mutation;
 use crate::{Diverged, Effects, Keyspace, Position, tiering};
 
@@ -295,11 +296,12 @@ pub fn reset_estimate(keyspace: &mut Keyspace) {
 
 impl Keyspace {
     /// Applies a mutation, and reports it to S3-FIFO and the hit-ratio estimator.
-    /// [`Keyspace::apply`] calls this while either is active.
+    /// [`Keyspace::apply_as`] calls this while either is active.
     pub(crate) fn apply_observed(
         &mut self,
         mutation: &Mutation<'_>,
         effects: &mut Effects,
+        apply: impl Apply,
     ) -> Result<(), Diverged> {
         let evicted = std::mem::take(&mut self.usage.evicting);
         if let Some(s3fifo) = &self.usage.s3fifo {
@@ -318,7 +320,7 @@ impl Keyspace {
         };
         let keys_before = written.map_or(0, |(db, _)| self.keys_in(db));
 
-        self.apply_unobserved(mutation, effects)?;
+        self.apply_unobserved(mutation, effects, apply)?;
 
         match (written, mutation) {
             (Some((db, key)), _) => self.observe_write(db, key, self.keys_in(db) > keys_before),

@@ -214,6 +214,23 @@ impl<'a> Reader<'a> {
         }
     }
 
+    /// Whether the next mutation continues a run that has `previous`, the last one returned.
+    #[inline]
+    pub fn continues(&self, previous: &Mutation<'_>) -> bool {
+        self.rest.first() == Some(&(previous.kind() as u8 | SAME_KEY))
+            && previous.changes_one_element()
+    }
+
+    /// Returns the next mutation if it [`Self::continues`] a run. One that is malformed is left for
+    /// [`Iterator::next`] to report.
+    pub fn next_in_run(&mut self, previous: &Mutation<'_>) -> Option<Mutation<'a>> {
+        if !self.continues(previous) {
+            return None;
+        }
+        let rest = self.rest;
+        self.next_mutation().inspect_err(|_| self.rest = rest).ok()
+    }
+
     fn next_mutation(&mut self) -> Result<Mutation<'a>, Error> {
         let rest = &mut self.rest;
         let tag: u8 = Field::get(rest)?;

@@ -6,7 +6,7 @@ use crc_fast::{CrcAlgorithm, Digest};
 use smallvec::SmallVec;
 
 /// The most bytes that [`Checksum`] collects before it adds them to the sum.
-const PENDING_LEN_MAX: usize = 256;
+const PENDING_LEN_MAX: usize = 2048;
 
 /// Extends the checksum `sum` with more bytes. The initial checksum is 0.
 pub fn extend(sum: u64, bytes: &[u8]) -> u64 {
@@ -63,7 +63,7 @@ mod tests {
         let mut checksum = Checksum::default();
         let mut expected = 0u64;
 
-        for len in (0..600).chain([70_000, 1]) {
+        for len in (0..600).chain([2047, 2048, 70_000, 1]) {
             let piece: Vec<u8> = (0..len).map(|i| (i * 37 + len) as u8).collect();
             for &byte in &piece {
                 expected ^= u64::from(byte);

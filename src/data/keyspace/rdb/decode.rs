@@ -51,7 +51,7 @@ pub(super) fn read<R: Read>(
     input.next_value();
     let mut dropped = None;
     let value = match type_name(kind) {
-        Some("string") => Value::Str(Str::new(&input.element()?)),
+        Some("string") => Value::Str(Str::from_vec(input.element()?)),
         Some("list") => Value::List(read_list(input, kind, limits)?),
         Some("set") => Value::Set(read_set(input, kind, limits)?),
         Some("hash") => Value::Hash(hash::decode(input, family, kind, limits)?),

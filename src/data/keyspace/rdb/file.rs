@@ -7,15 +7,14 @@
 
 use std::io::{self, Read, Write};
 
+use super::crc64::Checksum;
 use super::dialect::{Family, header};
 use super::input::Input;
 use super::output::{put_len, put_string};
 use super::payload::Decoded;
 use super::target::Target;
 use super::template::{self, Templates};
-use super::{
-    Dialect, Error, KEY_METADATA, Value, ValueRef, auxiliary, crc64, decode, encode, kind,
-};
+use super::{Dialect, Error, KEY_METADATA, Value, ValueRef, auxiliary, decode, encode, kind};
 use crate::types::Limits;
 
 /// Files before this version have no checksum.
@@ -402,7 +401,7 @@ pub enum Usage {
 pub struct Writer<W> {
     out: W,
     dialect: Dialect,
-    checksum: u64,
+    checksum: Checksum,
     written: u64,
     /// The database whose keys are being written.
     db: Option<u32>,
@@ -420,7 +419,7 @@ pub(super) fn start<W: Write>(
     let mut writer = Writer {
         out,
         dialect: target.dialect,
-        checksum: 0,
+        checksum: Checksum::default(),
         written: 0,
         db: None,
         usage: None,
@@ -482,7 +481,7 @@ impl<W: Write> Writer<W> {
 
     /// Writes bytes that are already encoded.
     pub fn raw(&mut self, bytes: &[u8]) -> io::Result<()> {
-        self.checksum = crc64::extend(self.checksum, bytes);
+        self.checksum.add(bytes);
         self.written += bytes.len() as u64;
         self.out.write_all(bytes)
     }
@@ -505,9 +504,29 @@ impl<W: Write> Writer<W> {
     pub fn finish(mut self) -> io::Result<W> {
         self.buffer.push(kind::EOF);
         self.flush_buffer()?;
-        self.out.write_all(&self.checksum.to_le_bytes())?;
+        self.out.write_all(&self.checksum.value().to_le_bytes())?;
         self.out.flush()?;
         Ok(self.out)
+    }
+
+    /// Writes a key. `put_value` appends the value and returns its type byte.
+    pub(super) fn put_key(
+        &mut self,
+        (db, key): (u32, &[u8]),
+        expire_at: u64,
+        put_value: impl FnOnce(&mut Vec<u8>) -> u8,
+    ) -> io::Result<()> {
+        let kind_at = self.put_key_header(db, 0, key, expire_at);
+        self.buffer[kind_at] = put_value(&mut self.buffer);
+        self.flush_buffer()
+    }
+
+    /// Writes a key that holds a string, which every version encodes alike.
+    pub fn string(&mut self, at: (u32, &[u8]), string: &[u8], expire_at: u64) -> io::Result<()> {
+        self.put_key(at, expire_at, |out| {
+            put_string(out, string);
+            kind::STRING
+        })
     }
 
     fn select(&mut self, db: u32) {
@@ -518,7 +537,8 @@ impl<W: Write> Writer<W> {
         }
     }
 
-    fn put_key_header(&mut self, db: u32, kind: u8, key: &[u8], expire_at: u64) {
+    /// Returns the offset of the type byte in the buffer.
+    fn put_key_header(&mut self, db: u32, kind: u8, key: &[u8], expire_at: u64) -> usize {
         self.select(db);
         if expire_at != 0 {
             self.buffer.push(kind::EXPIRE_MS);
@@ -532,12 +552,14 @@ impl<W: Write> Writer<W> {
             Some(Usage::Frequency(counter)) => self.buffer.extend([kind::FREQ, counter]),
             None => {}
         }
+        let kind_at = self.buffer.len();
         self.buffer.push(kind);
         put_string(&mut self.buffer, key);
+        kind_at
     }
 
     fn flush_buffer(&mut self) -> io::Result<()> {
-        self.checksum = crc64::extend(self.checksum, &self.buffer);
+        self.checksum.add(&self.buffer);
         self.written += self.buffer.len() as u64;
         self.out.write_all(&self.buffer)?;
         self.buffer.clear();

@@ -28,6 +28,9 @@ const REDIS_LOADED_TIME_MAX: u64 = (1 << 48) - 1;
 /// The expiry time that Valkey writes for a field that does not expire.
 const VALKEY_NO_TIME: i64 = -1;
 
+/// The bytes that are reserved for a hash, which spares most hashes a reallocation for each field.
+const TYPICAL_LEN: usize = 512;
+
 const INVALID_TIME: Error = Error::Corrupt("invalid hash field expiry time");
 
 /// Reads a hash in any encoding.
@@ -37,7 +40,7 @@ pub(super) fn decode<R: Read>(
     kind: u8,
     limits: &Limits,
 ) -> Result<Hash, Error> {
-    let mut hash = Hash::new();
+    let mut hash = Hash::with_capacity(TYPICAL_LEN);
     let mut growth = Growth::default();
     let mut set = |field: &[u8], value: &[u8], at: u64| {
         growth.add(field.len() + value.len())?;
@@ -102,6 +105,7 @@ pub(super) fn decode<R: Read>(
             Ok(())
         })?,
     }
+    hash.release_spare_capacity();
     Ok(hash)
 }
 

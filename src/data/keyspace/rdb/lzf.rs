@@ -10,13 +10,17 @@ use super::Error;
 const LITERALS_MAX: usize = 32;
 const DISTANCE_MAX: usize = 8192;
 const MATCH_MAX: usize = 264;
-const HASH_BITS: u32 = 13;
+/// The most output for one byte of input: a back reference takes three bytes.
+const EXPANSION_MAX: usize = MATCH_MAX / 3;
+/// After this many positions without a match, the search skips one more byte at each step, so that
+/// it passes quickly over data that cannot be compressed.
+const MISSES_PER_SKIP: usize = 32;
+const SKIP_MAX: usize = 31;
 
-/// Decompresses to exactly `len` bytes. Memory grows with the actual output, which is at most 88
-/// times the input: a back reference of three bytes yields up to 264.
+/// Decompresses to exactly `len` bytes.
 pub(crate) fn decompress(input: &[u8], len: usize) -> Result<Vec<u8>, Error> {
     const INVALID_LZF: Error = Error::Corrupt("invalid compressed string");
-    let mut out: Vec<u8> = Vec::with_capacity(len.min(input.len() * 2));
+    let mut out: Vec<u8> = Vec::with_capacity(len.min(input.len() * EXPANSION_MAX));
     let mut rest = input;
 
     while let Some((&control, after)) = rest.split_first() {
@@ -47,13 +51,11 @@ pub(crate) fn decompress(input: &[u8], len: usize) -> Result<Vec<u8>, Error> {
             return Err(INVALID_LZF);
         }
 
-        if distance >= count {
-            out.extend_from_within(from..from + count);
-        } else {
-            // The source overlaps the bytes being written, so copy one byte at a time.
-            for i in from..from + count {
-                out.push(out[i]);
-            }
+        // If the source overlaps the bytes being written, each copy doubles the repeated part.
+        let end = out.len() + count;
+        while out.len() < end {
+            let step = (end - out.len()).min(out.len() - from);
+            out.extend_from_within(from..from + step);
         }
     }
 
@@ -64,51 +66,73 @@ pub(crate) fn decompress(input: &[u8], len: usize) -> Result<Vec<u8>, Error> {
     }
 }
 
-/// Compresses `input`. Returns `None` if the result would exceed `max` bytes.
-pub(crate) fn compress(input: &[u8], max: usize) -> Option<Vec<u8>> {
-    // Size the hash table to the input: clearing a full-size table would cost more than compressing
-    // a short string.
-    let bits = (input.len().max(1).ilog2() + 4).min(HASH_BITS);
-    let mut seen = vec![u32::MAX; 1 << bits];
-    let mut out = Vec::new();
+/// Appends `input` in compressed form. Returns false, and appends nothing, if that would take more
+/// than `max` bytes.
+pub(crate) fn compress(input: &[u8], max: usize, out: &mut Vec<u8>) -> bool {
+    // Clearing a full-size hash table would cost more than compressing a short string.
+    let start = out.len();
+    let end_max = start.saturating_add(max);
+    let fits = match input.len() {
+        ..=128 => compress_with::<256>(input, end_max, out),
+        129..=1024 => compress_with::<1024>(input, end_max, out),
+        _ => compress_with::<8192>(input, end_max, out),
+    };
+    if !fits {
+        out.truncate(start);
+    }
+    fits
+}
+
+/// Compresses with a hash table of `SLOTS` slots, unless `out` would grow beyond `end_max` bytes.
+fn compress_with<const SLOTS: usize>(input: &[u8], end_max: usize, out: &mut Vec<u8>) -> bool {
+    // The low bits of the last position of each trigram. A wrong candidate fails the comparison.
+    let mut seen = [0u16; SLOTS];
+    let trigram = |at: usize| Some(u32::from_le_bytes(*input.get(at..)?.first_chunk()?) << 8);
     let mut at = 0;
     let mut literals_from = 0;
+    let mut misses = 0;
 
-    // A match needs three bytes. Positions fit in 32 bits, because no string reaches 4 GiB.
-    while at + 3 <= input.len() {
-        let trigram = u32::from_le_bytes([input[at], input[at + 1], input[at + 2], 0]);
-        let slot = &mut seen[(trigram.wrapping_mul(2_654_435_761) >> (32 - bits)) as usize];
-        let candidate = std::mem::replace(slot, at as u32) as usize;
-        let is_match = candidate < at
-            && at - candidate <= DISTANCE_MAX
-            && input[candidate..candidate + 3] == input[at..at + 3];
-        if !is_match {
-            at += 1;
+    while let Some(current) = trigram(at) {
+        let hash = current.wrapping_mul(2_654_435_761) >> (u32::BITS - SLOTS.ilog2());
+        let last = std::mem::replace(&mut seen[hash as usize], at as u16);
+        let distance = usize::from((at as u16).wrapping_sub(last));
+        if !(1..=DISTANCE_MAX).contains(&distance) || trigram(at - distance) != Some(current) {
+            misses += 1;
+            at += 1 + (misses / MISSES_PER_SKIP).min(SKIP_MAX);
             continue;
         }
 
-        let same = |(a, b): &(&u8, &u8)| a == b;
-        let count = input[candidate..].iter().zip(&input[at..]);
-        let count = count.take(MATCH_MAX).take_while(same).count();
-
-        put_literals(&mut out, &input[literals_from..at]);
-        let distance = at - candidate - 1;
+        let ahead = &input[at..input.len().min(at + MATCH_MAX)];
+        let count = common_prefix_len(&input[at - distance..], ahead);
+        put_literals(out, &input[literals_from..at]);
         let length = count - 2;
-        out.push((length.min(7) << 5 | distance >> 8) as u8);
+        out.push((length.min(7) << 5 | (distance - 1) >> 8) as u8);
         if length >= 7 {
             out.push((length - 7) as u8);
         }
-        out.push(distance as u8);
+        out.push((distance - 1) as u8);
 
         at += count;
         literals_from = at;
-        if out.len() > max {
-            return None;
+        misses = 0;
+        if out.len() > end_max {
+            return false;
         }
     }
 
-    put_literals(&mut out, &input[literals_from..]);
-    (out.len() <= max).then_some(out)
+    let literals = &input[literals_from..];
+    let fits = out.len() + literals.len() + literals.len().div_ceil(LITERALS_MAX) <= end_max;
+    if fits {
+        put_literals(out, literals);
+    }
+    fits
+}
+
+fn common_prefix_len(a: &[u8], b: &[u8]) -> usize {
+    let words = a.as_chunks::<8>().0.iter().zip(b.as_chunks::<8>().0);
+    let whole = 8 * words.take_while(|(a, b)| a == b).count();
+    let bytes = a[whole..].iter().zip(&b[whole..]);
+    whole + bytes.take_while(|(a, b)| a == b).count()
 }
 
 fn put_literals(out: &mut Vec<u8>, bytes: &[u8]) {
@@ -135,12 +159,15 @@ mod tests {
                 0, 1, 2, 3, 4, 31, 32, 33, 100, 264, 265, 266, 10_000, 70_000,
             ] {
                 let text: Vec<u8> = (0..len).map(|_| next(symbols) as u8).collect();
-                let packed = compress(&text, usize::MAX).unwrap();
+                let mut packed = Vec::new();
+                assert!(compress(&text, usize::MAX, &mut packed));
                 assert_eq!(decompress(&packed, text.len()).unwrap(), text);
                 assert!(decompress(&packed, text.len() + 1).is_err());
                 if symbols == 1 && len >= 100 {
                     assert!(packed.len() < len as usize / 15);
-                    assert_eq!(compress(&text, packed.len() - 1), None);
+                    let mut out = vec![7];
+                    assert!(!compress(&text, packed.len() - 1, &mut out));
+                    assert_eq!(out, [7]);
                 }
             }
         }

@@ -34,13 +34,15 @@ pub fn put_string(out: &mut Vec<u8>, bytes: &[u8]) {
         return;
     }
 
-    if bytes.len() > COMPRESS_ABOVE
-        && let Some(packed) = lzf::compress(bytes, bytes.len() - SAVING_MIN)
-    {
+    let start = out.len();
+    if bytes.len() > COMPRESS_ABOVE && lzf::compress(bytes, bytes.len() - SAVING_MIN, out) {
+        // The header has the compressed length, so it is written last and moved to the front.
+        let end = out.len();
         out.push(0xc3);
-        put_len(out, packed.len() as u64);
+        put_len(out, (end - start) as u64);
         put_len(out, bytes.len() as u64);
-        out.extend_from_slice(&packed);
+        let header_len = out.len() - end;
+        out[start..].rotate_right(header_len);
         return;
     }
 

@@ -208,10 +208,9 @@ impl Target {
             return value.write_to(file, db, key, expire_at, limits);
         }
 
-        let mut body = Vec::new();
-        let kind = self.put_plain_value(value, limits, &mut body);
-        file.begin_key(db, kind, key, expire_at)?;
-        file.raw(&body)
+        file.put_key((db, key), expire_at, |out| {
+            self.put_plain_value(value, limits, out)
+        })
     }
 
     /// Appends a value without the compact encodings, which differ between the old versions.

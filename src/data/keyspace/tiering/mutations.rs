@@ -11,6 +11,7 @@ use pontoon_common::write_batch::WriteBatch;
 
 use super::summary::NAME_LEN_MAX;
 use super::{Summary, Tick, Tier, cold_record, has_value_row, sweep};
+use crate::apply::Apply;
 use crate::compact::record::Record;
 use crate::compact::slab::Item;
 use crate::mutation::Mutation;
@@ -56,6 +57,7 @@ impl Keyspace {
         &mut self,
         mutation: &Mutation<'_>,
         effects: &mut Effects,
+        apply: impl Apply,
     ) -> Result<(), Diverged> {
         let changed = match *mutation {
             Mutation::Rename { db, key, to_db, to } => [Some((db, key)), Some((to_db, to))],
@@ -72,7 +74,7 @@ impl Keyspace {
         }
         let result = match (discarded, mutation) {
             (Some(_), Mutation::Del { .. }) => Ok(()),
-            _ => self.dispatch(mutation, effects),
+            _ => apply(self, effects),
         };
         effects.access = access;
         result?;

@@ -221,11 +221,22 @@ impl Node {
         }
     }
 
-    /// Inserts an entry. If the node had to be split, returns its new right sibling.
-    fn insert(&mut self, slots: &Slots, key: Key, id: u32, nodes: &mut NodeCounts) -> Option<Node> {
+    /// Inserts an entry, without a search if it `IS_LAST`. If the node had to be split, returns its
+    /// new right sibling.
+    fn insert<const IS_LAST: bool>(
+        &mut self,
+        slots: &Slots,
+        key: Key,
+        id: u32,
+        nodes: &mut NodeCounts,
+    ) -> Option<Node> {
         match self {
             Node::Leaf(leaf) => {
-                let at = leaf.partition(|s, i| key.compare_entry(slots, s, i) == Ordering::Less);
+                let at = if IS_LAST {
+                    leaf.len()
+                } else {
+                    leaf.partition(|s, i| key.compare_entry(slots, s, i) == Ordering::Less)
+                };
                 if leaf.len() < LEAF_MAX {
                     leaf.insert(at, (key.score, id));
                     return None;
@@ -251,8 +262,12 @@ impl Node {
                 Some(Node::Leaf(upper))
             }
             Node::Inner(inner) => {
-                let at = inner.child(slots, key);
-                let upper = inner.children[at].insert(slots, key, id, nodes);
+                let at = if IS_LAST {
+                    inner.children.len() - 1
+                } else {
+                    inner.child(slots, key)
+                };
+                let upper = inner.children[at].insert::<IS_LAST>(slots, key, id, nodes);
                 inner.counts[at] += 1;
                 inner.firsts[at] = inner.children[at].first();
                 if let Some(upper) = upper {
@@ -362,7 +377,19 @@ impl NodeCounts {
 impl CountedTree {
     /// Inserts an entry whose key is absent.
     pub(super) fn insert(&mut self, slots: &Slots, key: Key, id: u32) {
-        let Some(upper) = self.root.insert(slots, key, id, &mut self.nodes) else {
+        let upper = self.root.insert::<false>(slots, key, id, &mut self.nodes);
+        self.grow(upper);
+    }
+
+    /// Inserts an entry that sorts after all others.
+    pub(super) fn push_last(&mut self, slots: &Slots, key: Key, id: u32) {
+        let upper = self.root.insert::<true>(slots, key, id, &mut self.nodes);
+        self.grow(upper);
+    }
+
+    /// Adds a level if the root has been split.
+    fn grow(&mut self, upper: Option<Node>) {
+        let Some(upper) = upper else {
             return;
         };
         self.nodes.inners += 1;

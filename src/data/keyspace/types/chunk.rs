@@ -37,6 +37,48 @@ impl Chunk {
         chunk
     }
 
+    /// A chunk of the elements in `entries`, which are `packed` and must fit. Calls `visit` with
+    /// each.
+    pub(super) fn from_packed(entries: &[u8], mut visit: impl FnMut(&[u8])) -> Self {
+        let mut buf = Vec::new();
+        reserve_class(&mut buf, entries.len() + entries.len() / 8 + 1);
+        let mut len = 0;
+        let mut at = 0;
+        while at < entries.len() {
+            let (value, next) = packed::get(entries, at);
+            visit(value);
+            len += 1;
+
+            reserve_class(&mut buf, entry_size(value.len()));
+            if let Ok(size @ ..0x80) = u8::try_from(next - at) {
+                buf.extend_from_slice(&entries[at..next]);
+                buf.push(size);
+            } else {
+                let start = buf.len();
+                buf.resize(start + entry_size(value.len()), 0);
+                encode_entry(&mut buf[start..], value);
+            }
+            at = next;
+        }
+
+        Self {
+            first: 0,
+            len,
+            gap: 0,
+            buf,
+        }
+    }
+
+    /// Appends the elements as `packed` entries.
+    pub(super) fn put_packed(&self, out: &mut Vec<u8>) {
+        let mut at = self.start();
+        while at < self.end() {
+            let (_, end) = packed::get(&self.buf, at);
+            out.extend_from_slice(&self.buf[at..end]);
+            at = end + packed::len_size((end - at) as u64);
+        }
+    }
+
     pub(super) fn len(&self) -> usize {
         self.len as usize
     }
@@ -123,6 +165,13 @@ impl Chunk {
 
         let len = self.buf.len();
         reserve_class(&mut self.buf, size);
+        if at == len && size <= 0x80 {
+            // Both lengths take one byte.
+            self.buf.push(value.len() as u8);
+            self.buf.extend_from_slice(value);
+            return self.buf.push(size as u8 - 1);
+        }
+
         self.buf.resize(len + size, 0);
         self.buf.copy_within(at..len, at + size);
         encode_entry(&mut self.buf[at..at + size], value);
@@ -183,12 +232,6 @@ impl Chunk {
         reserve_class(&mut self.buf, upper.bytes());
         self.buf.extend_from_slice(&upper.buf[upper.start()..]);
         self.len += upper.len;
-    }
-
-    /// Reserves capacity for `extra` more bytes, up to a total of `CHUNK_MAX`.
-    pub(super) fn reserve(&mut self, extra: usize) {
-        let room = CHUNK_MAX.saturating_sub(self.buf.len());
-        reserve_class(&mut self.buf, extra.min(room));
     }
 
     /// Releases the unused capacity.

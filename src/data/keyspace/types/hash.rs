@@ -47,6 +47,18 @@ impl Hash {
         Self::default()
     }
 
+    /// An empty hash that can hold `bytes` of fields and values without growing. Call
+    /// [`Self::release_spare_capacity`] once it is filled.
+    pub(crate) fn with_capacity(bytes: usize) -> Self {
+        Self(Repr::Pack(Pack::with_capacity(bytes)))
+    }
+
+    pub(crate) fn release_spare_capacity(&mut self) {
+        if let Repr::Pack(pack) = &mut self.0 {
+            pack.shrink_to_class();
+        }
+    }
+
     /// The number of fields.
     pub fn len(&self) -> usize {
         match &self.0 {

@@ -98,6 +98,12 @@ impl<T: Keyed> Table<T> {
         Self::default()
     }
 
+    /// Builds a table of items with distinct keys, faster than by inserting them.
+    pub(crate) fn of_distinct(items: impl ExactSizeIterator<Item = T>, seed: &Seed) -> Self {
+        let raw = RawTable::of_distinct(items.map(|item| (seed.hash(item.key()), item)));
+        Self { raw }
+    }
+
     pub fn len(&self) -> usize {
         self.raw.len()
     }
@@ -421,6 +427,17 @@ impl<T> RawTable<T> {
         self.bytes = self.bytes + bucket.heap_bytes() - before;
         self.bucket_max = self.bucket_max.max(bucket.items.len());
         self.len += 1;
+    }
+
+    /// Like [`Self::of_parts`], for items in any order.
+    pub(crate) fn of_distinct(items: impl ExactSizeIterator<Item = (u64, T)>) -> Self {
+        let part_len = items.len() / PARTS;
+        let new_part = || Vec::with_capacity(part_len + part_len / 4);
+        let mut parts = Vec::from_iter(std::iter::repeat_with(new_part).take(PARTS));
+        for (hash, item) in items {
+            parts[(hash >> (u64::BITS - PARTS_BITS)) as usize].push((hash, item));
+        }
+        Self::of_parts(parts)
     }
 
     /// Bulk-builds a table from hashes and items with distinct keys, partitioned by

@@ -71,6 +71,27 @@ impl Set {
         Self::default()
     }
 
+    /// Returns what inserting these distinct members gives.
+    pub fn of_distinct(members: &[View<'_>], limits: &Limits) -> Self {
+        let small_len_max = limits
+            .set_max_intset_entries
+            .max(limits.set_max_listpack_entries);
+        if members.len() <= small_len_max {
+            let mut set = Self::new();
+            for member in members {
+                set.insert(member, limits);
+            }
+            return set;
+        }
+
+        let mut bytes = 0;
+        let copies = members.iter().map(|member| Small::new(member));
+        let counted = copies.inspect(|member| bytes += member.heap_bytes());
+        let table = Table::of_distinct(counted, &limits.seed);
+        let seed = limits.seed;
+        Self(Repr::Table(Box::new(Large { seed, table, bytes })))
+    }
+
     pub fn len(&self) -> usize {
         match &self.0 {
             Repr::Ints(ints) => ints.len(),

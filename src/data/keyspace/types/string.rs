@@ -54,6 +54,20 @@ impl Str {
         }
     }
 
+    /// Like [`Str::new`], but a long value takes over the allocation.
+    pub fn from_vec(mut bytes: Vec<u8>) -> Self {
+        if bytes.len() <= INLINE_MAX {
+            return Self::new(&bytes);
+        }
+
+        bytes.shrink_to_fit();
+        Self(if bytes.len() < SHARED_MIN {
+            Repr::Boxed(bytes.into(), false)
+        } else {
+            Repr::Shared(Arc::new(bytes), false)
+        })
+    }
+
     pub fn from_int(int: i64) -> Self {
         Self(Repr::Int(int))
     }

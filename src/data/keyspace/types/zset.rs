@@ -63,6 +63,35 @@ impl ZSet {
         Self::default()
     }
 
+    /// Builds a sorted set of distinct members in ascending order, of which the longest has
+    /// `member_len_max` bytes. As in Redis, a listpack turns the score -0 into 0.
+    pub fn of_sorted<'a>(
+        members: impl ExactSizeIterator<Item = (&'a [u8], f64)>,
+        member_len_max: usize,
+        limits: &Limits,
+    ) -> Self {
+        let len = members.len();
+        if len <= limits.zset_max_listpack_entries
+            && member_len_max <= limits.zset_max_listpack_value
+        {
+            let mut buf = Vec::with_capacity(len * (member_len_max + ENTRY_EXTRA_MAX));
+            members.for_each(|(member, score)| append(&mut buf, member, score + 0.0));
+            buf.shrink_to(alloc_size(buf.len()));
+            return Self(Repr::Pack { buf, len });
+        }
+
+        let mut large = Large::new(limits.seed);
+        let hashes = members.map(|(member, score)| {
+            let id = large.push_slot(member, score);
+            large
+                .order
+                .push_last(&large.slots, Key { score, member }, id);
+            (limits.seed.hash(member), id)
+        });
+        large.index = RawTable::of_distinct(hashes);
+        Self(Repr::Tree(large))
+    }
+
     pub fn len(&self) -> usize {
         match &self.0 {
             Repr::Pack { len, .. } => *len,
@@ -315,20 +344,14 @@ impl ZSet {
                     score: slot.score,
                     member: &slot.member,
                 };
-                large.order.insert(&large.slots, key, id);
+                large.order.push_last(&large.slots, key, id);
             }
             rank += leaf.len();
         }
     }
 
     fn convert_to_tree(&mut self, seed: Seed) {
-        let mut large = Box::new(Large {
-            seed,
-            slots: Slots::default(),
-            index: RawTable::default(),
-            order: CountedTree::default(),
-            bytes: 0,
-        });
+        let mut large = Large::new(seed);
         for (member, score) in self.iter() {
             large.insert(member, score);
         }
@@ -337,13 +360,28 @@ impl ZSet {
 }
 
 impl Large {
+    fn new(seed: Seed) -> Box<Self> {
+        Box::new(Large {
+            seed,
+            slots: Slots::default(),
+            index: RawTable::default(),
+            order: CountedTree::default(),
+            bytes: 0,
+        })
+    }
+
     fn find(&self, member: &[u8]) -> Option<u32> {
+        self.find_hashed(self.seed.hash(member), member)
+    }
+
+    fn find_hashed(&self, hash: u64, member: &[u8]) -> Option<u32> {
         let eq = |id: &u32| *self.slots.at(*id as usize).member == *member;
-        self.index.find(self.seed.hash(member), eq).copied()
+        self.index.find(hash, eq).copied()
     }
 
     fn insert(&mut self, member: &[u8], score: f64) -> Option<f64> {
-        if let Some(id) = self.find(member) {
+        let hash = self.seed.hash(member);
+        if let Some(id) = self.find_hashed(hash, member) {
             let old = self.slots.at(id as usize).score;
             if old != score {
                 self.order.remove(&self.slots, Key { score: old, member });
@@ -353,21 +391,22 @@ impl Large {
             return Some(old);
         }
 
-        let id = u32::try_from(self.slots.len()).expect("fewer than 2^32 members");
-        let slot = Slot {
-            member: Small::new(member),
-            score,
-        };
-        self.bytes += slot.member.heap_bytes();
-        self.slots.push(slot);
-
+        let id = self.push_slot(member, score);
         self.order.insert(&self.slots, Key { score, member }, id);
         let slots = &self.slots;
         let seed = &self.seed;
-        self.index.insert(seed.hash(member), id, |id| {
-            seed.hash(&slots.at(*id as usize).member)
-        });
+        let rehash = |id: &u32| seed.hash(&slots.at(*id as usize).member);
+        self.index.insert(hash, id, rehash);
         None
+    }
+
+    /// Adds a slot, and returns its ID.
+    fn push_slot(&mut self, member: &[u8], score: f64) -> u32 {
+        let id = u32::try_from(self.slots.len()).expect("fewer than 2^32 members");
+        let member = Small::new(member);
+        self.bytes += member.heap_bytes();
+        self.slots.push(Slot { member, score });
+        id
     }
 
     fn remove(&mut self, member: &[u8]) -> Option<f64> {
@@ -519,12 +558,16 @@ fn insertion_offset(buf: &[u8], from: usize, member: &[u8], score: f64) -> usize
 fn put(buf: &mut Vec<u8>, member: &[u8], score: f64) {
     let at = insertion_offset(buf, 0, member, score);
     let len = buf.len();
+    append(buf, member, score);
+    let size = buf.len() - len;
+    buf[at..].rotate_right(size);
+}
+
+fn append(buf: &mut Vec<u8>, member: &[u8], score: f64) {
     reserve_class(buf, member.len() + ENTRY_EXTRA_MAX);
     let (bytes, used) = encode_score(score);
     buf.extend_from_slice(&bytes[..used]);
     packed::put(buf, member);
-    let size = buf.len() - len;
-    buf[at..].rotate_right(size);
 }
 
 /// Changes an entry's score, and rotates the entry to its new position in the sort order.

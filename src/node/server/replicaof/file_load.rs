@@ -12,16 +12,16 @@ use anyhow::{Context, bail, ensure};
 use smallvec::SmallVec;
 
 use pontoon_engine::budget::transactions;
-use pontoon_engine::command::generic;
 use pontoon_engine::command::table::{self, Spec};
 use pontoon_engine::{EngineState, clock};
 use pontoon_keyspace::rdb::file::Key;
+use pontoon_keyspace::types::Limits;
 use pontoon_psync::{dropped, has_no_effect, rewrite};
 use pontoon_resp::{Proto, ReplyBuffer};
 
 use super::follower::{mark_partial_copy, replicated_spec};
-use super::full_sync::BatchWriter;
 use super::guard::{EngineAccess, NO_MEMORY, to_anyhow};
+use super::writer::BatchWriter;
 use crate::dispatch::DispatchResult;
 use crate::limits::SCRIPT_RUN_MAX;
 use crate::{Server, Session, dispatch};
@@ -61,6 +61,7 @@ pub struct FileLoader<'a> {
     reply: ReplyBuffer,
     /// The cluster time at which the load started, in Unix milliseconds.
     pub now_ms: u64,
+    pub limits: Limits,
 }
 
 /// Calls `read` with a loader, and blocks until all that it has loaded is committed. The server
@@ -96,6 +97,7 @@ pub(super) fn load_between<T>(
         databases: core.ks.selectable(),
         reply: ReplyBuffer::new(Proto::Resp2),
         now_ms: clock::cluster_ms(&core),
+        limits: core.ks.limits,
     };
     drop(core);
     loader.session.replication.is_replay = true;
@@ -150,20 +152,13 @@ pub fn reload(
 }
 
 impl FileLoader<'_> {
-    /// Creates a key.
+    /// Creates a key whose value was decoded with [`Self::limits`].
     ///
     /// # Errors
     /// Fails if its database does not exist, or the key does not fit.
-    pub fn key(&mut self, key: &Key) -> anyhow::Result<()> {
+    pub fn key(&mut self, key: Key) -> anyhow::Result<()> {
         self.check_database(key.db)?;
-        let at = (key.db, &key.key[..]);
-        generic::build(at, key.value.view(), key.expire_at, &mut |mutation| {
-            self.writer.write(&mutation)
-        })?;
-
-        let core = self.writer.core()?;
-        generic::used(at, key.idle, key.freq, &mut core.ctx(key.db));
-        Ok(())
+        self.writer.put_key(key, || Ok(()))
     }
 
     /// Runs a command that defines a function library, an index or an alias.

@@ -10,14 +10,11 @@ use std::io::{self, BufReader, BufWriter, Read, Seek, Write};
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, anyhow, ensure};
+use anyhow::{Context, ensure};
 
 use pontoon_disk_key::{TempFile, key_for};
-use pontoon_engine::command::batch::Savepoint;
-use pontoon_engine::command::generic;
-use pontoon_engine::{EngineState, Guard, command_log};
-use pontoon_keyspace::clock_offset::ClockOffset;
-use pontoon_keyspace::mutation::{Mutation, version};
+use pontoon_engine::command_log;
+use pontoon_keyspace::mutation::version;
 use pontoon_keyspace::rdb::{Item, Reader, indexes};
 use pontoon_keyspace::types::Limits;
 use pontoon_psync::{Change, Source};
@@ -25,7 +22,7 @@ use pontoon_psync::{Change, Source};
 use super::State;
 use super::follower::{Follower, mark_partial_copy, record_unapplied, save_offset};
 use super::guard::{EngineAccess, to_anyhow};
-use crate::limits::FOLLOW_PIECE_LEN;
+use super::writer::BatchWriter;
 use crate::replicas::memory::has_indexes;
 
 /// The buffer size for reading and writing the temporary file.
@@ -94,15 +91,7 @@ impl Follower {
             source.alive()?;
             match item {
                 // Expired keys are loaded too, because the source sends their deletion.
-                Item::Key(key) => {
-                    let at = (key.db, &key.key[..]);
-                    generic::build(at, key.value.view(), key.expire_at, &mut |mutation| {
-                        source.alive()?;
-                        writer.write(&mutation)
-                    })?;
-                    let core = writer.core()?;
-                    generic::used(at, key.idle, key.freq, &mut core.ctx(key.db));
-                }
+                Item::Key(key) => writer.put_key(key, || source.alive())?,
                 Item::Function(code) => {
                     let words: [&[u8]; 4] = [b"FUNCTION", b"LOAD", b"REPLACE", &code];
                     let change = Change {
@@ -240,73 +229,5 @@ impl Read for Tee<'_> {
             });
         }
         Ok(count)
-    }
-}
-
-/// Writes to the engine in batches of limited size, filling one while the previous one commits.
-pub(super) struct BatchWriter<'a> {
-    access: &'a EngineAccess,
-    core: Option<(Guard<'a>, Savepoint)>,
-    /// The number of the previous batch.
-    previous_batch: u64,
-}
-
-impl<'a> BatchWriter<'a> {
-    pub(super) fn new(access: &'a EngineAccess) -> BatchWriter<'a> {
-        BatchWriter {
-            access,
-            core: None,
-            previous_batch: 0,
-        }
-    }
-
-    /// Returns the locked engine state. If this writer does not hold the lock yet, it takes the
-    /// lock and checks that there is enough memory and disk space.
-    pub(super) fn core(&mut self) -> anyhow::Result<&mut EngineState> {
-        if self.core.is_none() {
-            self.access.wait_for_memory(3 * FOLLOW_PIECE_LEN)?;
-            let core = self.access.engine()?;
-            self.access.check_capacity(&core)?;
-            let mark = core.savepoint();
-            self.core = Some((core, mark));
-        }
-
-        let (core, _) = self
-            .core
-            .as_mut()
-            .ok_or_else(|| anyhow!("the engine lock is not held"))?;
-        Ok(core)
-    }
-
-    pub(super) fn write(&mut self, mutation: &Mutation<'_>) -> anyhow::Result<()> {
-        let apply = |core: &mut EngineState| {
-            let mutation = ClockOffset::of(&core.ks).mutation_to_internal(*mutation);
-            core.ctx(0).mutate(mutation)
-        };
-        self.core_with_room()?
-            .within_budget(apply)
-            .map_err(to_anyhow)
-    }
-
-    /// Like `core`, but starts a new batch if the current one is full.
-    pub(super) fn core_with_room(&mut self) -> anyhow::Result<&mut EngineState> {
-        if let Some((core, mark)) = &self.core
-            && core.bytes_since(mark) >= FOLLOW_PIECE_LEN
-        {
-            let batch = core.batch();
-            self.core = None;
-            self.access
-                .wait_for_commit(std::mem::replace(&mut self.previous_batch, batch))?;
-        }
-        self.core()
-    }
-
-    /// Releases the engine and waits for the commit of the last batch.
-    pub(super) fn finish(mut self) -> anyhow::Result<()> {
-        let last = self
-            .core
-            .take()
-            .map_or(self.previous_batch, |(core, _)| core.batch());
-        self.access.wait_for_commit(last)
     }
 }

@@ -9,7 +9,7 @@ use pontoon_keyspace::clock_offset::ClockOffset;
 use pontoon_keyspace::rdb::file::Usage;
 use pontoon_keyspace::rdb::target::{Features, Loader, Target};
 use pontoon_keyspace::system::Table;
-use pontoon_keyspace::{evict, indexing, rdb};
+use pontoon_keyspace::{KeyRef, evict, indexing, rdb};
 
 use super::{dump, modules};
 
@@ -30,7 +30,10 @@ pub(super) fn features_of(core: &EngineState, only: Option<bool>) -> Features {
 
     let databases = if only.is_some() { 0 } else { ks.databases() };
     for key in (0..databases).flat_map(|db| ks.keys(db)) {
-        key.with_entry(|entry| features.add_value(entry.value()));
+        // A packed record is neither a stream nor a hash with expiring fields.
+        if !matches!(key, KeyRef::Record(_)) {
+            key.with_entry(|entry| features.add_value(entry.value()));
+        }
     }
     features
 }
@@ -85,12 +88,17 @@ pub(super) fn write<W: io::Write>(
             if let Some(usage) = usage_of(core, key.access()).filter(|_| target.has_usage()) {
                 writer.set_usage(usage);
             }
+            let at = (number, key.name());
+            let expire_at = offset.to_cluster(key.expire_at());
+            if let Some(string) = key.string() {
+                writer.string(at, &string, expire_at)?;
+                continue;
+            }
+
             key.with_entry(|entry| {
                 let value = entry.value();
                 let converted = offset.value_to_cluster(value);
                 let value = converted.as_ref().map_or(value, rdb::Value::view);
-                let expire_at = offset.to_cluster(entry.expire_at);
-                let at = (number, &entry.key[..]);
                 target.write_key(&mut writer, at, value, expire_at, &ks.limits)
             })?;
         }

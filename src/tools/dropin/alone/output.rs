@@ -108,7 +108,7 @@ impl Output {
         }
         self.db = commands.last_db;
 
-        if commands.bytes.len() <= BUFFERED_LEN_MAX {
+        if !self.unwritten.is_empty() && commands.bytes.len() <= BUFFERED_LEN_MAX {
             self.unwritten.extend_from_slice(&commands.bytes);
             return self.flush();
         }

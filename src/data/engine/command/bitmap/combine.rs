@@ -1,6 +1,9 @@
 //! BITOP: bitmaps combined into one.
 
+use pulp::Arch;
+
 use pontoon_keyspace::mutation::Mutation;
+use pontoon_keyspace::rdb;
 use pontoon_keyspace::types::Str;
 use pontoon_resp::ReplyBuffer;
 
@@ -25,8 +28,8 @@ enum Op {
     One,
 }
 
-/// Number of bytes that BITOP ONE combines at a time. Working in blocks avoids a second buffer as
-/// large as the result.
+/// The number of bytes that are combined at a time, which stay in the processor's fastest cache
+/// while each source is added.
 const BLOCK_LEN: usize = 4096;
 
 pub(super) const BITOP: Command = command! {
@@ -86,9 +89,10 @@ pub(crate) fn bitop(
     }
 
     let result = combine(ctx, op, keys);
-    if !result.is_empty() {
-        ctx.entry_write(target);
-        ctx.set_string(target, &result, 0)?;
+    let len = result.len();
+    if len > 0 {
+        ctx.find_write(target);
+        ctx.put_value(target, rdb::Value::Str(Str::from_vec(result)), 0)?;
         ctx.notify(notify::STRING, "set", target);
     } else if ctx.entry_write(target).is_some() {
         ctx.mutate(Mutation::Del {
@@ -98,7 +102,7 @@ pub(crate) fn bitop(
         ctx.notify(notify::GENERIC, "del", target);
     }
 
-    out.len_int(result.len());
+    out.len_int(len);
     Ok(())
 }
 
@@ -112,62 +116,89 @@ fn combine(ctx: &Ctx<'_>, op: Op, keys: Args<'_>) -> Vec<u8> {
         .collect();
 
     let len = sources.iter().map(|s| s.len()).max().unwrap_or(0);
-    let first = sources[0];
-    let others = &sources[1..];
-    let mut result = vec![0; len];
-    match op {
-        Op::And => {
-            merge(&mut result, &[first], |_, b| b);
-            merge(&mut result, others, |a, b| a & b);
-            let shortest = sources.iter().map(|s| s.len()).min().unwrap_or(0);
-            result[shortest..].fill(0);
+
+    let mut result = Vec::with_capacity(len);
+    let (first, others) = sources.split_first().expect("BITOP has a source");
+    let mut others = others.to_vec();
+    while result.len() < len {
+        let start = result.len();
+        let end = len.min(start + BLOCK_LEN);
+        result.extend_from_slice(block_of(first, start));
+        result.resize(end, 0);
+
+        // A source that has ended is zeros. Those count only for AND, and one is as good as many.
+        if op == Op::And && others.iter().any(|source| source.len() <= start) {
+            result[start..].fill(0);
+            result.resize(len, 0);
+            break;
         }
-        Op::Or => merge(&mut result, &sources, |a, b| a | b),
-        Op::Xor => merge(&mut result, &sources, |a, b| a ^ b),
-        Op::Not => merge(&mut result, &[first], |_, b| !b),
-        Op::Diff => {
-            merge(&mut result, &[first], |_, b| b);
-            merge(&mut result, others, |a, b| a & !b);
-        }
-        Op::Diff1 => {
-            merge(&mut result, others, |a, b| a | b);
-            merge(&mut result, &[first], |a, b| a & !b);
-        }
-        Op::AndOr => {
-            merge(&mut result, others, |a, b| a | b);
-            merge(&mut result, &[first], |a, b| a & b);
-            result[first.len()..].fill(0);
-        }
-        Op::One => exactly_one(&mut result, sources),
+        others.retain(|source| source.len() > start);
+        let blocks = others.iter().map(|source| block_of(source, start));
+        Arch::new().dispatch(
+            #[inline(always)]
+            || combine_block(op, &mut result[start..], blocks),
+        );
     }
     result
 }
 
-/// Combines each source into `result` byte by byte with `op`. Bytes beyond the end of a source are
-/// left unchanged.
-fn merge(result: &mut [u8], sources: &[&[u8]], op: impl Fn(u8, u8) -> u8) {
-    for source in sources {
-        for (a, b) in result.iter_mut().zip(*source) {
-            *a = op(*a, *b);
+#[inline(always)]
+fn block_of(source: &[u8], start: usize) -> &[u8] {
+    let rest = source.get(start..).unwrap_or_default();
+    &rest[..rest.len().min(BLOCK_LEN)]
+}
+
+/// Combines a block of the first source with those of the `others`, which may be shorter.
+#[inline(always)]
+fn combine_block<'a>(op: Op, block: &mut [u8], others: impl Iterator<Item = &'a [u8]>) {
+    match op {
+        Op::And => {
+            for other in others {
+                merge(block, [other], |a, b| a & b);
+                block[other.len()..].fill(0);
+            }
+        }
+        Op::Or => merge(block, others, |a, b| a | b),
+        Op::Xor => merge(block, others, |a, b| a ^ b),
+        Op::Diff => merge(block, others, |a, b| a & !b),
+        Op::Not => {
+            for byte in block {
+                *byte = !*byte;
+            }
+        }
+        Op::Diff1 | Op::AndOr => {
+            let mut any = [0; BLOCK_LEN];
+            merge(&mut any, others, |a, b| a | b);
+            let flip = if op == Op::Diff1 { u8::MAX } else { 0 };
+            merge(block, [&any[..]], |a, b| (a ^ flip) & b);
+        }
+        Op::One => {
+            let mut repeated = [0; BLOCK_LEN];
+            for other in others {
+                for ((odd, repeated), byte) in block.iter_mut().zip(&mut repeated).zip(other) {
+                    *repeated |= *odd & byte;
+                    *odd ^= byte;
+                }
+            }
+            merge(block, [&repeated[..]], |a, b| a & !b);
         }
     }
 }
 
-/// Sets the bits of a zeroed result that are set in exactly one source.
-fn exactly_one(result: &mut [u8], mut sources: Vec<&[u8]>) {
-    for block in result.chunks_mut(BLOCK_LEN) {
-        let mut seen = [0u8; BLOCK_LEN];
-        sources.retain_mut(|source| {
-            for ((once, seen), byte) in block.iter_mut().zip(&mut seen).zip(*source) {
-                *once = (*once & !byte) | (byte & !*seen);
-                *seen |= byte;
-            }
-            *source = source.get(BLOCK_LEN..).unwrap_or_default();
-            !source.is_empty()
-        });
+/// Combines each source into `result` byte by byte with `op`. Bytes beyond the end of a source are
+/// left unchanged.
+#[inline(always)]
+fn merge<'a>(
+    result: &mut [u8],
+    sources: impl IntoIterator<Item = &'a [u8]>,
+    op: impl Fn(u8, u8) -> u8,
+) {
+    for source in sources {
+        for (a, b) in result.iter_mut().zip(source) {
+            *a = op(*a, *b);
+        }
     }
 }
-
 #[cfg(test)]
 mod tests {
     use crate::command::testing::Shell;

@@ -2,6 +2,8 @@
 
 use std::ops::Range;
 
+use pulp::Arch;
+
 use pontoon_resp::ReplyBuffer;
 
 use super::super::args::{int, is};
@@ -156,10 +158,16 @@ fn count(bytes: &[u8], range: Range<usize>) -> u64 {
     }
     let (head, middle, tail) = split(bytes, range);
     let (words, rest) = middle.as_chunks::<8>();
-    let whole: u64 = words
-        .iter()
-        .map(|w| u64::from(u64::from_ne_bytes(*w).count_ones()))
-        .sum();
+    let whole = Arch::new().dispatch(
+        #[inline(always)]
+        || {
+            let mut sum = 0;
+            for word in words {
+                sum += u64::from(u64::from_ne_bytes(*word).count_ones());
+            }
+            sum
+        },
+    );
     let rest: u32 = rest.iter().map(|b| b.count_ones()).sum();
     whole + u64::from(rest + head.count_ones() + tail.count_ones())
 }
@@ -170,7 +178,7 @@ fn find(bytes: &[u8], range: Range<usize>, bit: bool) -> Option<usize> {
     let last = (range.end - 1) / 8;
     // When searching for a 0, invert the bytes and search for a 1.
     let normalize = |byte: u8| if bit { byte } else { !byte };
-    let no_match = if bit { 0 } else { u64::MAX };
+    let no_match = [normalize(0); 128];
 
     let search_byte = |at: usize| {
         let head_mask = if at == first {
@@ -189,15 +197,11 @@ fn find(bytes: &[u8], range: Range<usize>, bit: bool) -> Option<usize> {
 
     let middle = || {
         let inner = bytes.get(first + 1..last)?;
-        // Skip whole words first, because the match may be far away.
-        let words = inner
-            .as_chunks::<8>()
-            .0
-            .iter()
-            .take_while(|&&w| u64::from_ne_bytes(w) == no_match)
-            .count();
-        let at = inner[words * 8..].iter().position(|&b| normalize(b) != 0)?;
-        search_byte(first + 1 + words * 8 + at)
+        // Skip whole blocks first, because the match may be far away.
+        let blocks = inner.as_chunks::<128>().0.iter();
+        let skipped = 128 * blocks.take_while(|&&block| block == no_match).count();
+        let at = inner[skipped..].iter().position(|&b| normalize(b) != 0)?;
+        search_byte(first + 1 + skipped + at)
     };
 
     search_byte(first)

@@ -13,7 +13,7 @@ use rand::RngExt;
 use pontoon_common::memory::{self, STEP};
 use pontoon_keyspace::mutation::Mutation;
 use pontoon_keyspace::types::Str;
-use pontoon_keyspace::{Entry, KeyRef, tiering};
+use pontoon_keyspace::{Entry, KeyRef, ValueRef, tiering};
 
 use super::Ctx;
 use crate::command::CommandError;
@@ -69,17 +69,34 @@ impl Ctx<'_> {
     /// Fails if applying `mutation` would take more memory than is free.
     #[inline]
     pub(super) fn check_budget(&mut self, mutation: &Mutation<'_>) -> Result<(), CommandError> {
-        let Some(check_at) = self.turn.mutations.check_at else {
+        if self.turn.mutations.check_at.is_none() {
             return Ok(());
-        };
-
+        }
         if tiering::makes_resident(self.ks, mutation) && self.is_full_of_resident_data() {
             return Err(CommandError::NO_MEMORY);
         }
+        self.check_cost(mutation, self.cost_of(mutation))
+    }
 
+    /// Fails if there is no memory for the log entry and the rows of a value that has been built.
+    pub(super) fn check_budget_for_value(
+        &mut self,
+        stand_in: &Mutation<'_>,
+        value: ValueRef<'_>,
+    ) -> Result<(), CommandError> {
+        let cost = match value {
+            // The store's rows share a large string's buffer.
+            ValueRef::Str(string) => string.len(),
+            _ => 2 * value.data_bytes() + value.elements() * ROW_OVERHEAD,
+        };
+        self.check_cost(stand_in, cost)
+    }
+
+    #[inline]
+    fn check_cost(&mut self, mutation: &Mutation<'_>, cost: usize) -> Result<(), CommandError> {
         let batch_bytes = self.turn.bytes();
-        let cost = self.cost_of(mutation);
-        if batch_bytes.saturating_add(cost) > check_at {
+        let check_at = self.turn.mutations.check_at;
+        if check_at.is_some_and(|check_at| batch_bytes.saturating_add(cost) > check_at) {
             self.reserve_memory(mutation, batch_bytes, cost)
         } else {
             Ok(())
@@ -161,8 +178,8 @@ impl Ctx<'_> {
             return Err(CommandError::NO_MEMORY);
         }
 
+        let needed = payload_len(&self.turn.logged_form(mutation)) + STEP;
         let log = &mut self.turn.mutations;
-        let needed = payload_len(mutation) + STEP;
         // Reallocating a buffer briefly needs a second copy of it. Only one of the batch's buffers
         // grows at a time, so count the largest.
         let copied = log.copied_by(needed).max(self.turn.effects.weight());

@@ -7,7 +7,7 @@
 use pontoon_keyspace::clock_offset::ClockOffset;
 use pontoon_keyspace::mutation::{Mutation, version};
 use pontoon_keyspace::rdb::{self, ValueRef, kind, payload, target};
-use pontoon_keyspace::types::Stream;
+use pontoon_keyspace::types::{Limits, Stream};
 use pontoon_keyspace::{Entry, evict};
 use pontoon_resp::ReplyBuffer;
 
@@ -115,15 +115,19 @@ pub fn used(
     freq: Option<u8>,
     ctx: &mut Ctx<'_>,
 ) {
+    if let Some(access) = access_of(idle_seconds, freq, ctx) {
+        ctx.ks.update_access(db, key, |word| *word = access);
+    }
+}
+
+/// Returns the eviction state that [`used`] sets, if any.
+pub fn access_of(idle_seconds: Option<u64>, freq: Option<u8>, ctx: &Ctx<'_>) -> Option<u32> {
     let now = ctx.now;
     let settings = &ctx.settings.eviction;
-    let access = if settings.policy.is_lfu() {
+    if settings.policy.is_lfu() {
         freq.map(|freq| evict::with_frequency(ctx.ks, freq, now, settings))
     } else {
         idle_seconds.map(|idle| evict::lru_clock(now.saturating_sub(idle.saturating_mul(1000))))
-    };
-    if let Some(access) = access {
-        ctx.ks.update_access(db, key, |word| *word = access);
     }
 }
 
@@ -215,14 +219,18 @@ pub(super) fn restore(
         return Ok(());
     }
 
-    build((db, key), value.view(), expire_at, &mut |mutation| {
-        ctx.mutate(offset.mutation_to_internal(mutation))
-    })?;
+    let is_rewritten = ctx.record.on && (is_newer || rdb_version > target::REDIS_5);
+    let portable = is_rewritten.then(|| portable_payload(value.view(), &limits));
+    ctx.put_value(key, value, expire_at)?;
     used((db, key), options.idle_seconds, options.freq, ctx);
     ctx.notify(notify::GENERIC, "restore", key);
-    if ctx.record.on && (is_newer || rdb_version > target::REDIS_5) {
-        let relative_expiry = (ttl != 0 && !options.absolute).then_some(expire_at);
-        propagate_portably(ctx, args, value.view(), relative_expiry);
+    match portable {
+        Some(Some(payload)) => {
+            let relative_expiry = (ttl != 0 && !options.absolute).then_some(expire_at);
+            propagate_with(ctx, args, &payload, relative_expiry);
+        }
+        Some(None) => ctx.propagate_changes(),
+        None => {}
     }
 
     out.ok();
@@ -239,25 +247,19 @@ fn decoding_failed(error: &rdb::Error) -> CommandError {
     }
 }
 
-/// Sends a restored value to Redis replicas in a portable form. Used when the original payload's
-/// format is too new for some replicas. `expire_at` replaces a relative TTL.
-fn propagate_portably(
-    ctx: &mut Ctx<'_>,
-    args: Args<'_>,
-    value: ValueRef<'_>,
-    expire_at: Option<u64>,
-) {
-    if matches!(value, ValueRef::Hash(hash) if hash.expiring() > 0) {
-        // Send plain commands: Redis and Valkey have the same commands for field expiry, but
-        // incompatible payload formats for it.
-        ctx.propagate_changes();
-        return;
-    }
+/// Encodes a value whose original payload is too new for some Redis replicas. Returns `None` if
+/// they need plain commands: Redis and Valkey have the same commands for field expiry, but
+/// incompatible payload formats for it.
+fn portable_payload(value: ValueRef<'_>, limits: &Limits) -> Option<Vec<u8>> {
+    let has_expiring_fields = value.as_hash().is_some_and(|hash| hash.expiring() > 0);
+    (!has_expiring_fields).then(|| target::oldest_payload(value, limits))
+}
 
-    let payload = target::oldest_payload(value, &ctx.ks.limits);
+/// Sends Redis replicas the request with another `payload`. `expire_at` replaces a relative TTL.
+fn propagate_with(ctx: &mut Ctx<'_>, args: Args<'_>, payload: &[u8], expire_at: Option<u64>) {
     let expire_at = expire_at.map(|at| at.to_string());
     let mut words = args.to_vec();
-    words[3] = &payload;
+    words[3] = payload;
     if let Some(at) = &expire_at {
         words[2] = at.as_bytes();
         words.push(b"ABSTTL");

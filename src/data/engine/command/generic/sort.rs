@@ -10,7 +10,8 @@ use std::cmp::Ordering;
 use pontoon_common::limits::{BATCH_LEN_MAX, REPLY_LEN_MAX};
 use pontoon_common::memory;
 use pontoon_keyspace::locks::{Mode, note_access};
-use pontoon_keyspace::mutation::Mutation;
+use pontoon_keyspace::rdb;
+use pontoon_keyspace::types::List;
 use pontoon_keyspace::types::View;
 use pontoon_keyspace::{KeyRef, ValueRef};
 use pontoon_resp::ReplyBuffer;
@@ -500,23 +501,14 @@ fn read_value<'a>(key: KeyRef<'a>, field: Option<&[u8]>, until: u64) -> Option<C
 }
 
 fn store(ctx: &mut Ctx<'_>, key: &[u8], values: &[Option<Box<[u8]>>]) -> Result<(), CommandError> {
-    let db = ctx.db;
-    let replaced = ctx.delete(key)?;
-    for value in values {
-        ctx.mutate(Mutation::ListPush {
-            db,
-            key,
-            front: false,
-            value: value.as_deref().unwrap_or_default(),
-        })?;
-    }
+    let values = values
+        .iter()
+        .map(|value| value.as_deref().unwrap_or_default());
+    scratch::check::<u8>(values.clone().map(|value| 2 * (value.len() + 2)).sum())?;
 
-    if !values.is_empty() {
-        ctx.notify(notify::LIST, "sortstore", key);
-    } else if replaced {
-        ctx.notify(notify::GENERIC, "del", key);
-    }
-    Ok(())
+    let mut list = List::new();
+    values.for_each(|value| list.push_back(value, &ctx.ks.limits));
+    ctx.store_result(key, rdb::Value::List(list), (notify::LIST, "sortstore"))
 }
 
 const BY_LEAVES_SLOT: &str = "ERR BY option of SORT denied in Cluster mode when keys formed \

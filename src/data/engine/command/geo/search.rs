@@ -4,6 +4,7 @@
 //! contents determine which error is reported first.
 
 use pontoon_keyspace::types::ZSet;
+use pontoon_keyspace::types::zset::order;
 use pontoon_resp::ReplyBuffer;
 use pontoon_resp::number;
 
@@ -14,7 +15,7 @@ use super::{MISSING_MEMBER, parse_position, position, unit, write_distance};
 use crate::command::args::is;
 use crate::command::scratch;
 use crate::command::table::{Command, Key, Keys, command, key};
-use crate::command::zset::replace;
+use crate::command::zset;
 use crate::command::{Args, CommandError, Ctx, Cursor};
 
 /// The command variant, which determines the syntax.
@@ -186,6 +187,7 @@ pub(super) fn search(
     form: Form,
 ) -> Result<(), CommandError> {
     let source = if form == Form::SearchStore { 2 } else { 1 };
+    let limits = ctx.ks.limits;
     let zset = ctx.zset(args[source])?;
     let query = Query::parse(zset, args, form)?;
 
@@ -206,7 +208,7 @@ pub(super) fn search(
         return Ok(());
     };
 
-    let members = scratch::scored_copies(found.iter().map(|hit| {
+    let mut members = scratch::collect(found.iter().map(|hit| {
         let distance = hit.metres / metres;
         (
             hit.member,
@@ -217,14 +219,15 @@ pub(super) fn search(
             },
         )
     }))?;
+    members.sort_unstable_by(|a, b| order(a.1, a.0, b.1, b.0));
+    let result = zset::build(|| members.iter().copied(), &limits)?;
+
     let event = if form.is_search() {
         "geosearchstore"
     } else {
         "georadiusstore"
     };
-    replace(ctx, target, &members, event)?;
-    out.len_int(members.len());
-    Ok(())
+    zset::store(ctx, target, result, event, out)
 }
 
 /// Key specs cannot express that the last of several STORE options wins.

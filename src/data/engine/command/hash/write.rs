@@ -1,5 +1,6 @@
 //! Hash commands that change fields.
 
+use pontoon_keyspace::ValueRef;
 use pontoon_keyspace::mutation::Mutation;
 use pontoon_resp::ReplyBuffer;
 use pontoon_resp::number::{self, LongDouble};
@@ -47,6 +48,12 @@ pub(super) fn set_field(
         ctx.mutate(Mutation::HashExpire { db, key, field, at })?;
     }
     Ok(new)
+}
+
+/// Returns a field's value and expiry time, unless that time is at or before `until`.
+fn live_field<'a>(hash: Option<ValueRef<'a>>, field: &[u8], until: u64) -> Option<(&'a [u8], u64)> {
+    let found = hash?.as_hash()?.get_with_expiry(field);
+    found.filter(|(_, at)| !(1..=until).contains(at))
 }
 
 /// Deletes a field unless it is missing or has expired. Returns whether it did.
@@ -132,9 +139,25 @@ fn set_fields(ctx: &mut Ctx<'_>, args: Args<'_>, name: &str) -> Result<i64, Comm
     }
     let key = args[1];
     ctx.hash_for_update(key, pairs.iter().map(|[field, _]| *field))?;
+    let db = ctx.db;
+    let until = ctx.expired_until();
     let mut new = 0;
-    for [field, value] in pairs {
-        new += i64::from(set_field(ctx, key, field, value, Expiry::Clear)?);
+    let mut has_unchanged = false;
+    ctx.mutate_elements(key, pairs, |hash, &[field, value]| {
+        let current = live_field(hash, field, until);
+        new += i64::from(current.is_none());
+        let is_unchanged = current == Some((value, 0));
+        has_unchanged |= is_unchanged;
+        (!is_unchanged).then_some(Mutation::HashSet {
+            db,
+            key,
+            field,
+            value,
+        })
+    })?;
+
+    if has_unchanged {
+        ctx.touched(db, key);
     }
     notify_write(ctx, key, "hset");
     Ok(new)
@@ -281,10 +304,14 @@ pub(super) fn hdel(
 ) -> Result<(), CommandError> {
     let key = args[1];
     ctx.hash_write(key)?;
+    let db = ctx.db;
+    let until = ctx.expired_until();
     let mut deleted = 0;
-    for field in &args[2..] {
-        deleted += i64::from(delete_field(ctx, key, field)?);
-    }
+    ctx.mutate_elements(key, &args[2..], |hash, field| {
+        live_field(hash, field, until)?;
+        deleted += 1;
+        Some(Mutation::HashDel { db, key, field })
+    })?;
 
     if deleted > 0 {
         notify_fields_deleted(ctx, key, "hdel");

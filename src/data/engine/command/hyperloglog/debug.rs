@@ -8,7 +8,7 @@ use super::super::args::is;
 use super::super::string::bytes_of;
 use super::super::{Args, CommandError, Ctx, quoted};
 use super::sketch::{self, REGISTERS, Sketch};
-use super::{dense, hash, load, write};
+use super::{dense, hash, write};
 use crate::command::table::{Command, command};
 
 /// Number of elements that PFSELFTEST adds. It is lower than in Redis, because the test blocks
@@ -37,7 +37,8 @@ pub(super) fn pfdebug(
 ) -> Result<(), CommandError> {
     let subcommand = args[1];
     let key = args[2];
-    let old = load(bytes_of(ctx.find_write(key))?)?.ok_or(CommandError::HLL_NO_KEY)?;
+    let string = bytes_of(ctx.find_write(key))?;
+    let old = Sketch::load(&string.ok_or(CommandError::HLL_NO_KEY)?)?;
 
     if is(subcommand, "GETREG") {
         let dense = to_dense(ctx, key, &old)?;
@@ -74,7 +75,7 @@ fn to_dense(ctx: &mut Ctx<'_>, key: &[u8], old: &Sketch) -> Result<Sketch, Comma
     let mut dense = old.clone();
     dense.make_dense()?;
     if !old.is_dense() {
-        write(ctx, key, Some(old), &dense)?;
+        write(ctx, key, &dense)?;
     }
     Ok(dense)
 }

@@ -40,58 +40,7 @@ pub(super) fn unpack(group: &[u8; 6]) -> [u8; 8] {
     word.to_le_bytes()
 }
 
-/// Sets each element of `values` to the maximum of itself and the corresponding register.
-pub(crate) fn merge_into(registers: &[u8], values: &mut [u8]) {
-    const HIGH_BITS: u64 = 0x8080_8080_8080_8080;
-
-    for (group, values) in registers.as_chunks().0.iter().zip(values.as_chunks_mut().0) {
-        let new = u64::from_le_bytes(unpack(group));
-        let old = u64::from_le_bytes(*values);
-        // Compare all eight bytes at once: a byte keeps its high bit in the subtraction unless the
-        // old value is greater than the new one.
-        let raised = ((((new | HIGH_BITS) - old) & HIGH_BITS) >> 7) * 0xff;
-        *values = (new & raised | old & !raised).to_le_bytes();
-    }
-}
-
-/// Packs one value, of at most [`VALUE_MAX`], into each register.
-pub(crate) fn set_all(registers: &mut [u8], values: &[u8]) {
-    for (group, values) in registers
-        .as_chunks_mut::<6>()
-        .0
-        .iter_mut()
-        .zip(values.as_chunks().0)
-    {
-        let word = u64::from_le_bytes(*values);
-        let word = (word & 0x3f00_3f00_3f00_3f00) >> 2 | word & 0x003f_003f_003f_003f;
-        let word = (word & 0x0fff_0000_0fff_0000) >> 4 | word & 0x0000_0fff_0000_0fff;
-        let word = (word & 0x00ff_ffff_0000_0000) >> 8 | word & 0x00ff_ffff;
-        group.copy_from_slice(&word.to_le_bytes()[..6]);
-    }
-}
-
 /// The byte index and bit offset at which a register starts.
 fn locate(index: usize) -> (usize, usize) {
     (index * 6 / 8, index * 6 % 8)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn groups_of_registers_agree_with_single_ones() {
-        let values: Vec<u8> = (0..4096).map(|i| ((i + i / 64) % 64) as u8).collect();
-        let mut registers = vec![0; 3072];
-        set_all(&mut registers, &values);
-
-        let other = |i: usize| (i / 64) as u8;
-        let mut merged: Vec<u8> = (0..4096).map(other).collect();
-        merge_into(&registers, &mut merged);
-
-        for (i, &value) in values.iter().enumerate() {
-            assert_eq!(get(&registers, i), value);
-            assert_eq!(merged[i], value.max(other(i)));
-        }
-    }
 }

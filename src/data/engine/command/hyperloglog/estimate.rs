@@ -13,13 +13,6 @@ impl Histogram {
         Histogram([0; 64])
     }
 
-    /// Builds the histogram of unpacked registers, one per byte.
-    pub(super) fn of(registers: &[u8]) -> Self {
-        let mut histogram = Histogram::new();
-        registers.iter().for_each(|&value| histogram.add(value, 1));
-        histogram
-    }
-
     /// Records `count` registers with the given value.
     pub(super) fn add(&mut self, value: u8, count: usize) {
         self.0[usize::from(value & 63)] += count as u32;

@@ -6,13 +6,14 @@
 use super::super::CommandError;
 use super::estimate::Histogram;
 use super::sparse::RaiseOutcome;
+use super::union::Union;
 use super::{dense, sparse};
 
 /// The number of registers in a HyperLogLog.
 pub(crate) const REGISTERS: usize = 1 << 14;
 /// The offset of the cached count.
 pub(crate) const COUNT_OFFSET: usize = 8;
-const HEADER_LEN: usize = 16;
+pub(super) const HEADER_LEN: usize = 16;
 const ENCODING_OFFSET: usize = 4;
 /// The byte whose highest bit marks the cached count as stale.
 const STALE_OFFSET: usize = 15;
@@ -64,7 +65,13 @@ pub(super) fn registers(bytes: &[u8]) -> &[u8] {
 }
 
 /// Estimates the count from the registers.
-pub(super) fn count(bytes: &[u8]) -> Result<u64, Corrupt> {
+pub(super) fn count(bytes: &[u8]) -> Result<u64, CommandError> {
+    if bytes[ENCODING_OFFSET] == DENSE {
+        let mut union = Union::new();
+        union.add(bytes)?;
+        return Ok(union.estimate());
+    }
+
     let mut histogram = Histogram::new();
     for_each_run(bytes, |value, len| histogram.add(value, len))?;
     Ok(histogram.estimate())
@@ -143,11 +150,24 @@ impl Sketch {
         value: u8,
         sparse_bytes_max: usize,
     ) -> Result<bool, Corrupt> {
+        self.raise_from(
+            &mut sparse::Place::default(),
+            register,
+            value,
+            sparse_bytes_max,
+        )
+    }
+
+    /// Like [`Self::raise`]. The search of sparse opcodes starts at `place`, and advances it.
+    fn raise_from(
+        &mut self,
+        place: &mut sparse::Place,
+        register: usize,
+        value: u8,
+        sparse_bytes_max: usize,
+    ) -> Result<bool, Corrupt> {
         if !self.is_dense() {
-            let mut opcodes = self.0.split_off(HEADER_LEN);
-            let len_max = sparse_bytes_max.saturating_sub(HEADER_LEN);
-            let raised = sparse::raise(&mut opcodes, register, value, len_max);
-            self.0.append(&mut opcodes);
+            let raised = sparse::raise(&mut self.0, place, register, value, sparse_bytes_max);
             match raised? {
                 RaiseOutcome::Unchanged => return Ok(false),
                 RaiseOutcome::Updated => return Ok(true),
@@ -163,21 +183,22 @@ impl Sketch {
         Ok(higher)
     }
 
-    /// Sets every register to the corresponding element of `values`, which must not be lower than
-    /// the register's current value.
-    pub(crate) fn raise_to(
+    /// Sets every register to that of `union`, which must include this HyperLogLog.
+    pub(super) fn raise_to(
         &mut self,
-        values: &[u8],
+        union: &Union,
         sparse_bytes_max: usize,
     ) -> Result<(), Corrupt> {
-        if self.is_dense() {
-            dense::set_all(&mut self.0[HEADER_LEN..], values);
-            return Ok(());
+        let mut raised = union.raised();
+        let mut place = sparse::Place::default();
+        while !self.is_dense() {
+            let Some((register, value)) = raised.next() else {
+                return Ok(());
+            };
+            self.raise_from(&mut place, register, value, sparse_bytes_max)?;
         }
 
-        for (register, &value) in values.iter().enumerate().filter(|(_, value)| **value > 0) {
-            self.raise(register, value, sparse_bytes_max)?;
-        }
+        union.write_dense(&mut self.0[HEADER_LEN..]);
         Ok(())
     }
 

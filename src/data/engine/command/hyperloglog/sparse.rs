@@ -7,7 +7,7 @@
 
 use std::ops::Range;
 
-use super::sketch::Corrupt;
+use super::sketch::{Corrupt, HEADER_LEN};
 
 /// The largest value that an opcode can encode.
 pub(crate) const VALUE_MAX: u8 = 32;
@@ -93,9 +93,27 @@ pub(crate) enum RaiseOutcome {
     NeedsDense,
 }
 
-/// Raises a register to `value` if it is lower. The opcodes may grow to `len_max` bytes.
+/// The offset of an opcode in a HyperLogLog, and the first register that it covers.
+#[derive(Clone, Copy)]
+pub(super) struct Place {
+    at: usize,
+    register: usize,
+}
+
+impl Default for Place {
+    fn default() -> Self {
+        Place {
+            at: HEADER_LEN,
+            register: 0,
+        }
+    }
+}
+
+/// Raises a register of a HyperLogLog to `value` if it is lower. The HyperLogLog may grow to
+/// `len_max` bytes. `from` must be the default, or what a call for a lower register has left in it.
 pub(super) fn raise(
     opcodes: &mut Vec<u8>,
+    from: &mut Place,
     register: usize,
     value: u8,
     len_max: usize,
@@ -103,7 +121,7 @@ pub(super) fn raise(
     if value > VALUE_MAX {
         return Ok(RaiseOutcome::NeedsDense);
     }
-    let (previous, op, first) = find(opcodes, register).ok_or(Corrupt)?;
+    let (op, first) = find(opcodes, from, register).ok_or(Corrupt)?;
     if op.value >= value {
         return Ok(RaiseOutcome::Unchanged);
     }
@@ -127,7 +145,7 @@ pub(super) fn raise(
     }
 
     opcodes.splice(bytes_of(op), replacement);
-    merge(opcodes, previous.unwrap_or(0));
+    merge(opcodes, from.at);
     Ok(RaiseOutcome::Updated)
 }
 
@@ -135,19 +153,26 @@ fn bytes_of(op: Op) -> Range<usize> {
     op.at..op.at + op.width
 }
 
-/// Finds the opcode that covers a register. Returns the previous opcode's offset, the opcode, and
-/// its first register.
-fn find(opcodes: &[u8], register: usize) -> Option<(Option<usize>, Op, usize)> {
-    let mut first = 0;
-    let mut previous = None;
-    for op in ops(opcodes) {
-        if register < first + op.len {
-            return Some((previous, op, first));
-        }
-        previous = Some(op.at);
-        first += op.len;
+/// Finds the opcode that covers a register, and returns it with its first register. Moves `from` to
+/// the opcode before it, if there is one.
+///
+/// A merge can extend the opcode at `from` over the next register to find. The search then lacks
+/// the opcode before it, so it starts again at the beginning.
+fn find(opcodes: &[u8], from: &mut Place, register: usize) -> Option<(Op, usize)> {
+    if register < from.register + decode(opcodes, from.at)?.len {
+        *from = Place::default();
     }
-    None
+
+    let mut place = *from;
+    loop {
+        let op = decode(opcodes, place.at)?;
+        if register < place.register + op.len {
+            return Some((op, place.register));
+        }
+        *from = place;
+        place.at += op.width;
+        place.register += op.len;
+    }
 }
 
 /// Merges adjacent runs of the same value, starting at offset `at`.

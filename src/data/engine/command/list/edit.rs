@@ -4,7 +4,7 @@ use pontoon_keyspace::mutation::{Mutation, version};
 use pontoon_keyspace::types::List;
 use pontoon_resp::ReplyBuffer;
 
-use super::{End, drop_elements, index, notify_removed, push_element, resolve_range};
+use super::{End, drop_elements, index, notify_removed, push_elements, resolve_range};
 use crate::command::settings::notify;
 use crate::command::table::{Command, command};
 use crate::command::{Args, CommandError, Ctx, args};
@@ -252,7 +252,7 @@ fn remove(
 
     drop_elements(ctx, key, end, taken.len())?;
     for value in &kept {
-        push_element(ctx, key, end, value)?;
+        push_elements(ctx, key, end, &[value])?;
     }
     Ok(())
 }

@@ -4,7 +4,7 @@
 use pontoon_keyspace::types::List;
 use pontoon_resp::ReplyBuffer;
 
-use super::{End, drop_elements, notify_removed, push_element};
+use super::{End, drop_elements, notify_removed, push_elements};
 use crate::command::settings::notify;
 use crate::command::table::{Command, command};
 use crate::command::{Args, CommandError, Ctx, Cursor, args};
@@ -212,7 +212,7 @@ pub(crate) fn move_one(
         ctx.touched(ctx.db, to);
     } else {
         drop_elements(ctx, from, from_end, 1)?;
-        push_element(ctx, to, to_end, &value)?;
+        push_elements(ctx, to, to_end, &[&value])?;
         ctx.moved();
     }
 

@@ -6,11 +6,10 @@
 //!
 //! Invariant: the bytes consist of whole commands and whole transactions.
 
-use bytes::Bytes;
-
+use pontoon_resp::number::format_u64;
 use pontoon_resp::put_request;
 
-use super::{Op, is_search_command};
+use super::{Commands, Op};
 use crate::command::args::is;
 
 /// The starts of an annotation's last line, and of the lines before it.
@@ -41,28 +40,40 @@ pub struct Appended {
 
 impl Appended {
     /// Adds the commands of one request. Those of an `atomic` request are replayed all or none.
-    pub(crate) fn add(&mut self, ops: &[Op], atomic: bool, format: &Format) {
-        let kept = || ops.iter().filter(|op| changes_data(op));
-        let Some(first) = kept().next().filter(|_| !self.ends_in_gap) else {
+    pub(crate) fn add(&mut self, commands: &Commands, atomic: bool, format: &Format) {
+        let mut kept = commands
+            .iter()
+            .filter(|op| changes_data(op.name()))
+            .peekable();
+        let Some(first) = kept.next().filter(|_| !self.ends_in_gap) else {
             return;
         };
 
         self.select(first.db);
-        let is_transaction = atomic && kept().nth(1).is_some();
+        let is_transaction = atomic && kept.peek().is_some();
         if is_transaction {
             put_request(&mut self.bytes, &["MULTI"]);
         }
-        for op in kept() {
+        for op in std::iter::once(first).chain(kept) {
             self.select(op.db);
-            if is_search_command(op) {
-                put_annotation(&mut self.bytes, &op.args);
-            } else {
-                format.put_command(&mut self.bytes, &op.args);
-            }
+            format.put_command(&mut self.bytes, op);
         }
         if is_transaction {
             put_request(&mut self.bytes, &["EXEC"]);
         }
+    }
+
+    /// Like [`Self::add`], but may take the commands instead of copying them.
+    pub(crate) fn add_or_take(&mut self, commands: &mut Commands, atomic: bool, format: &Format) {
+        if let Some(Op { db, .. }) = commands.only_if_long().filter(|op| format.keeps(*op))
+            && self.bytes.is_empty()
+            && !self.ends_in_gap
+        {
+            self.select(db);
+            self.bytes = commands.take();
+            return;
+        }
+        self.add(commands, atomic, format);
     }
 
     /// Discards all but the first `len` bytes.
@@ -84,43 +95,46 @@ impl Appended {
 }
 
 impl Format {
-    fn put_command(&self, out: &mut Vec<u8>, mut args: &[Bytes]) {
-        if self.is_for_redis_6 {
-            args = without_entries_read(args);
+    fn put_command(&self, out: &mut Vec<u8>, op: Op<'_>) {
+        if op.is_search_command() {
+            return put_annotation(out, op.request);
         }
 
-        match self.renames.iter().find(|(name, _)| is(&args[0], name)) {
-            Some((_, new)) => put_request(out, &[&[Bytes::from(new.clone())], &args[1..]].concat()),
-            None => put_request(out, args),
+        // Redis 6 has no counter of the entries that a consumer group has read.
+        if self.is_for_redis_6
+            && is(op.name(), "xgroup")
+            && let [kept @ .., option, _] = &op.words().collect::<Vec<_>>()[..]
+            && kept.len() == 5
+            && is(option, "entriesread")
+        {
+            let mut request = Vec::new();
+            put_request(&mut request, kept);
+            let request = &request[..];
+            return Op { request, ..op }.put_renamed(out, &self.renames);
         }
+        op.put_renamed(out, &self.renames);
+    }
+
+    /// Whether a command certainly appears in the file as it is.
+    fn keeps(&self, op: Op<'_>) -> bool {
+        self.renames.is_empty()
+            && changes_data(op.name())
+            && !op.is_search_command()
+            && !is(op.name(), "xgroup")
     }
 }
 
 /// Appends a SELECT command.
 pub fn put_select(out: &mut Vec<u8>, db: u32) {
-    put_request(out, &["SELECT", &db.to_string()]);
+    put_request(out, &[&b"SELECT"[..], &format_u64(db.into())]);
 }
 
 /// Whether a command belongs in the file. Messages and cached scripts go only to replicas.
-fn changes_data(op: &Op) -> bool {
-    let name = &op.args[0];
+fn changes_data(name: &[u8]) -> bool {
     !(is(name, "publish") || is(name, "spublish") || is(name, "script"))
 }
 
-/// Redis 6 has no counter of the entries that a consumer group has read.
-fn without_entries_read(args: &[Bytes]) -> &[Bytes] {
-    match args {
-        [name, _, _, _, _, option, _] if is(name, "xgroup") && is(option, "entriesread") => {
-            &args[..5]
-        }
-        _ => args,
-    }
-}
-
-fn put_annotation(out: &mut Vec<u8>, args: &[Bytes]) {
-    let mut request = Vec::new();
-    put_request(&mut request, args);
-
+fn put_annotation(out: &mut Vec<u8>, request: &[u8]) {
     let mut chunks = request.chunks(ANNOTATION_CHUNK_LEN).peekable();
     while let Some(chunk) = chunks.next() {
         out.extend_from_slice(match chunks.peek() {
@@ -136,10 +150,12 @@ fn put_annotation(out: &mut Vec<u8>, args: &[Bytes]) {
 mod tests {
     use super::*;
 
-    fn op(db: u32, line: &str) -> Op {
-        let args = line.split(' ').map(|word| word.to_string().into());
-        let args = args.collect();
-        Op { db, args }
+    fn commands(lines: &[(u32, &str)]) -> Commands {
+        let mut commands = Commands::default();
+        for (db, line) in lines {
+            commands.push(*db, &line.split(' ').collect::<Vec<_>>());
+        }
+        commands
     }
 
     /// The words of the commands, without the protocol's framing.
@@ -152,9 +168,9 @@ mod tests {
     #[test]
     fn a_transaction_has_its_databases_but_not_its_messages() {
         let mut appended = Appended::default();
-        let ops = [op(3, "DEL a"), op(3, "PUBLISH c m"), op(4, "DEL b")];
-        appended.add(&ops, true, &Format::default());
-        appended.add(&ops[1..], true, &Format::default());
+        let ops = [(3, "DEL a"), (3, "PUBLISH c m"), (4, "DEL b")];
+        appended.add(&commands(&ops), true, &Format::default());
+        appended.add(&commands(&ops[1..]), true, &Format::default());
 
         assert_eq!(words(&appended), "MULTI DEL a SELECT 4 DEL b EXEC DEL b");
         assert_eq!((appended.first_db, appended.last_db), (3, Some(4)));
@@ -163,20 +179,32 @@ mod tests {
     #[test]
     fn a_rollback_forgets_the_selected_database() {
         let mut appended = Appended::default();
-        appended.add(&[op(0, "DEL a")], true, &Format::default());
+        appended.add(&commands(&[(0, "DEL a")]), true, &Format::default());
         let len = appended.bytes.len();
-        appended.add(&[op(1, "DEL b")], true, &Format::default());
+        appended.add(&commands(&[(1, "DEL b")]), true, &Format::default());
         appended.truncate(len);
-        appended.add(&[op(1, "DEL c")], true, &Format::default());
+        appended.add(&commands(&[(1, "DEL c")]), true, &Format::default());
 
         assert_eq!(words(&appended), "DEL a SELECT 1 DEL c");
+    }
+
+    #[test]
+    fn a_long_command_is_the_same_whether_it_is_taken_or_copied() {
+        let line = format!("SET key {}", "v".repeat(100_000));
+        let mut appended = Appended::default();
+        for _ in 0..2 {
+            appended.add_or_take(&mut commands(&[(2, &line)]), true, &Format::default());
+        }
+
+        assert_eq!(words(&appended), format!("{line} {line}"));
+        assert_eq!((appended.first_db, appended.last_db), (2, Some(2)));
     }
 
     #[test]
     fn a_search_command_is_a_comment_with_short_lines() {
         let mut appended = Appended::default();
         let line = format!("FT.CREATE index SCHEMA {} TEXT", "field".repeat(500));
-        appended.add(&[op(0, &line)], true, &Format::default());
+        appended.add(&commands(&[(0, &line)]), true, &Format::default());
 
         let text = String::from_utf8(appended.bytes).unwrap();
         assert_eq!(text.lines().count(), 6);

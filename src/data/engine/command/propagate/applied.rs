@@ -5,31 +5,30 @@
 
 use std::collections::BTreeSet;
 
-use bytes::Bytes;
-
 use pontoon_keyspace::Keyspace;
 use pontoon_keyspace::clock_offset::ClockOffset;
 use pontoon_keyspace::mutation::Mutation;
 use pontoon_keyspace::mutation::codec::Reader;
 use pontoon_keyspace::rdb::{self, payload};
 use pontoon_keyspace::transactions::qualified_keys_of;
+use pontoon_resp::number::format_u64;
 
-use super::{Op, changes, command, number};
+use super::{Commands, changes};
 
 /// The most memory of values that are encoded whole under the engine's lock.
 const VALUE_BYTES_MAX: u64 = 16 << 20;
 
 /// Returns the commands for the encoded `mutations`, which have just been applied.
 /// Returns `None` if that needs values of more than [`VALUE_BYTES_MAX`].
-pub(crate) fn commands_of(keyspace: &Keyspace, mutations: &[u8]) -> Option<Vec<Op>> {
+pub(crate) fn commands_of(keyspace: &Keyspace, mutations: &[u8]) -> Option<Commands> {
     let offset = ClockOffset::of(keyspace);
-    let mut commands = Vec::new();
+    let mut equivalents = Commands::default();
     let mut whole = BTreeSet::new();
     for mutation in Reader::new(mutations).flatten() {
-        match (equivalent(offset.mutation_to_cluster(mutation)), mutation) {
-            (Some(args), _) => commands.extend(mutation.key().map(|(db, _)| Op { db, args })),
-            (None, Mutation::Copy { to_db, to, .. }) => whole.extend([(to_db, to)]),
-            (None, _) => whole.extend(qualified_keys_of(&mutation)),
+        match mutation {
+            _ if put_equivalent(offset.mutation_to_cluster(mutation), &mut equivalents) => {}
+            Mutation::Copy { to_db, to, .. } => whole.extend([(to_db, to)]),
+            _ => whole.extend(qualified_keys_of(&mutation)),
         }
     }
 
@@ -38,28 +37,38 @@ pub(crate) fn commands_of(keyspace: &Keyspace, mutations: &[u8]) -> Option<Vec<O
         return None;
     }
 
-    commands.retain(|op| !whole.contains(&(op.db, &op.args[1][..])));
+    let mut commands = Commands::default();
+    commands.extend(equivalents.iter().filter(|op| {
+        let key = op.words().nth(1).unwrap_or_default();
+        !whole.contains(&(op.db, key))
+    }));
     for (db, key) in whole {
-        let args = replacement(keyspace, db, key);
-        commands.push(Op { db, args });
+        put_replacement(keyspace, db, key, &mut commands);
     }
     Some(commands)
 }
 
-/// Returns the command that does exactly what a mutation does, with its key as the first argument.
-fn equivalent(mutation: Mutation<'_>) -> Option<Vec<Bytes>> {
+/// Adds the command that does exactly what a mutation does, with its key as the first argument.
+/// Returns false if there is none.
+fn put_equivalent(mutation: Mutation<'_>, out: &mut Commands) -> bool {
     use Mutation::*;
     match mutation {
-        SetDel { key, member, .. } => Some(command(&[b"SREM", key, member])),
-        ZSetDel { key, member, .. } => Some(command(&[b"ZREM", key, member])),
+        SetDel { db, key, member } => out.push(db, &[b"SREM", key, member]),
+        ZSetDel { db, key, member } => out.push(db, &[b"ZREM", key, member]),
         ListSet {
-            key, index, value, ..
-        } => Some(command(&[b"LSET", key, &number(index), value])),
+            db,
+            key,
+            index,
+            value,
+        } => out.push(db, &[b"LSET", key, &format_u64(index), value]),
         ListPop {
-            key, front, count, ..
+            db,
+            key,
+            front,
+            count,
         } => {
             let name = if front { b"LPOP" } else { b"RPOP" };
-            Some(command(&[name, key, &number(count)]))
+            out.push(db, &[name, key, &format_u64(count)]);
         }
         StrSet { .. }
         | Del { .. }
@@ -71,17 +80,16 @@ fn equivalent(mutation: Mutation<'_>) -> Option<Vec<Bytes>> {
         | ZSetAdd { .. }
         | ListPush { .. }
         | StreamAdd { .. }
-        | StreamAck { .. } => changes::translate(&[mutation], 0)
-            .pop()
-            .map(|(_, args)| args),
-        _ => None,
+        | StreamAck { .. } => changes::translate(&[mutation], 0, out),
+        _ => return false,
     }
+    true
 }
 
-/// Returns the command that gives `key` its current value and expiry time.
-fn replacement(keyspace: &Keyspace, db: u32, key: &[u8]) -> Vec<Bytes> {
+/// Adds the command that gives `key` its current value and expiry time.
+fn put_replacement(keyspace: &Keyspace, db: u32, key: &[u8], out: &mut Commands) {
     let Some(stored) = keyspace.key(db, key) else {
-        return command(&[b"DEL", key]);
+        return out.push(db, &[b"DEL", key]);
     };
 
     let offset = ClockOffset::of(keyspace);
@@ -90,6 +98,9 @@ fn replacement(keyspace: &Keyspace, db: u32, key: &[u8]) -> Vec<Bytes> {
         let value = converted.as_ref().map_or(entry.value(), rdb::Value::view);
         payload::encode(value, &keyspace.limits)
     });
-    let expire_at = number(offset.to_cluster(stored.expire_at()));
-    command(&[b"RESTORE", key, &expire_at, &value, b"REPLACE", b"ABSTTL"])
+    let expire_at = format_u64(offset.to_cluster(stored.expire_at()));
+    out.push(
+        db,
+        &[b"RESTORE", key, &expire_at, &value, b"REPLACE", b"ABSTTL"],
+    );
 }

@@ -6,190 +6,159 @@
 //! Commands that write a document or a filter never come here, because their mutations hold stored
 //! bytes that only Pontoon can read.
 
-use bytes::Bytes;
-
 use pontoon_keyspace::mutation::Mutation;
 use pontoon_keyspace::mutation::codec::get_bytes;
+use pontoon_resp::number::{Text, format_double, format_stream_id, format_u64};
 
-use super::{Commands, Done, command, id_text, number};
+use super::Commands;
 use crate::command::hash::REDIS_EXPIRE_AT_MAX;
 
-/// Maximum number of arguments when consecutive hash field changes are merged into one command.
-/// Further fields start a new command.
+/// Maximum number of arguments when consecutive changes of elements are merged into one command.
+/// Further elements start a new command.
 const MERGED_ARGS_MAX: usize = 1024;
 
-impl Done<'_> {
-    /// Returns the commands that reproduce `changes` on a Redis replica.
-    pub(super) fn commands_for(&self, changes: &[Mutation<'_>]) -> Commands {
-        translate(changes, self.stream_len)
+/// A word of a command.
+#[derive(Clone, Copy)]
+enum Word<'a> {
+    Bytes(&'a [u8]),
+    Number(Text),
+}
+
+impl AsRef<[u8]> for Word<'_> {
+    fn as_ref(&self) -> &[u8] {
+        match self {
+            Word::Bytes(bytes) => bytes,
+            Word::Number(text) => text,
+        }
+    }
+}
+
+impl<'a, T: AsRef<[u8]> + ?Sized> From<&'a T> for Word<'a> {
+    fn from(bytes: &'a T) -> Self {
+        Word::Bytes(bytes.as_ref())
+    }
+}
+
+impl From<Text> for Word<'_> {
+    fn from(text: Text) -> Self {
+        Word::Number(text)
     }
 }
 
 /// Translates mutations into commands. If they trim a stream, `stream_len` is that stream's length
 /// after all of them.
-pub(super) fn translate(changes: &[Mutation<'_>], stream_len: usize) -> Commands {
+pub(super) fn translate<'a>(changes: &[Mutation<'a>], stream_len: usize, out: &mut Commands) {
     use Mutation::*;
     let claims = changes.iter().filter_map(|m| match *m {
         StreamPending { key, group, .. } => Some((key, group)),
         _ => None,
     });
     let claimed: hashbrown::HashSet<_> = claims.collect();
-    let last_id_of = |key: &[u8], group: &[u8]| {
-        changes.iter().rev().find_map(|m| match *m {
-            StreamGroup {
-                key: k,
-                group: g,
-                last,
-                ..
-            } if k == key && g == group => Some(id_text(last)),
-            _ => None,
-        })
-    };
+    let moves = changes.iter().filter_map(|m| match *m {
+        StreamGroup {
+            key, group, last, ..
+        } => Some(((key, group), last)),
+        _ => None,
+    });
+    let last_ids: hashbrown::HashMap<_, _> = moves.collect();
 
-    let mut commands = Commands::new();
+    let mut last = (0, Vec::<Word<'a>>::new());
+    let mut words = Vec::<Word<'a>>::new();
+    macro_rules! put {
+        ($($word:expr),*) => { words.extend([$(Word::from($word)),*]) };
+    }
+
     for (index, change) in changes.iter().enumerate() {
-        let (db, parts) = match *change {
+        let Some((db, key)) = change.key() else {
+            continue;
+        };
+        words.clear();
+
+        match *change {
             StrSet {
-                db,
-                key,
-                value,
-                expire_at,
+                value, expire_at, ..
             } => {
-                let mut parts = command(&[b"SET", key, value]);
+                put!("SET", key, value);
                 if expire_at != 0 {
-                    parts.extend(command(&[b"PXAT", &number(expire_at)]));
+                    put!("PXAT", format_u64(expire_at));
                 }
-                (db, parts)
             }
-            StrRange {
-                db,
-                key,
-                offset,
-                bytes,
-            } => (db, command(&[b"SETRANGE", key, &number(offset), bytes])),
-            Del { db, key } => (db, command(&[b"DEL", key])),
-            Expire { db, key, at: 0 } => (db, command(&[b"PERSIST", key])),
-            Expire { db, key, at } => (db, command(&[b"PEXPIREAT", key, &number(at)])),
-            HashSet {
-                db,
-                key,
-                field,
-                value,
-            } => (db, command(&[b"HSET", key, field, value])),
-            HashDel { db, key, field } => (db, command(&[b"HDEL", key, field])),
-            HashExpire {
-                db,
-                key,
-                field,
-                at: 0,
-            } => (db, command(&[b"HPERSIST", key, b"FIELDS", b"1", field])),
-            HashExpire { db, key, field, at } => {
-                let at = number(at.min(REDIS_EXPIRE_AT_MAX));
-                (
-                    db,
-                    command(&[b"HPEXPIREAT", key, &at, b"FIELDS", b"1", field]),
-                )
+            StrRange { offset, bytes, .. } => put!("SETRANGE", key, format_u64(offset), bytes),
+            Del { .. } => put!("DEL", key),
+            Expire { at: 0, .. } => put!("PERSIST", key),
+            Expire { at, .. } => put!("PEXPIREAT", key, format_u64(at)),
+            HashSet { field, value, .. } => put!("HSET", key, field, value),
+            HashDel { field, .. } => put!("HDEL", key, field),
+            HashExpire { field, at: 0, .. } => put!("HPERSIST", key, "FIELDS", "1", field),
+            HashExpire { field, at, .. } => {
+                let at = format_u64(at.min(REDIS_EXPIRE_AT_MAX));
+                put!("HPEXPIREAT", key, at, "FIELDS", "1", field);
             }
-            SetAdd { db, key, member } => (db, command(&[b"SADD", key, member])),
-            ZSetAdd {
-                db,
-                key,
-                member,
-                score,
-            } => {
-                let score = pontoon_resp::number::format_double(score);
-                (
-                    db,
-                    command(&[b"ZADD", key, score.as_str().as_bytes(), member]),
-                )
+            SetAdd { member, .. } => put!("SADD", key, member),
+            ZSetAdd { member, score, .. } => put!("ZADD", key, format_double(score), member),
+            ListPush { front, value, .. } => {
+                put!(if front { "LPUSH" } else { "RPUSH" }, key, value)
             }
-            ListPush {
-                db,
-                key,
-                front,
-                value,
-            } => {
-                let push: &[u8] = if front { b"LPUSH" } else { b"RPUSH" };
-                (db, command(&[push, key, value]))
-            }
-            StreamAdd {
-                db,
-                key,
-                id,
-                mut fields,
-            } => {
-                let mut parts = command(&[b"XADD", key, &id_text(id)]);
+            StreamAdd { id, mut fields, .. } => {
+                put!("XADD", key, format_stream_id(id));
                 while let Ok(item) = get_bytes(&mut fields) {
-                    parts.push(Bytes::copy_from_slice(item));
+                    put!(item);
                 }
-                (db, parts)
             }
-            StreamDel { db, key, id } => (db, command(&[b"XDEL", key, &id_text(id)])),
-            StreamTrim { db, key, .. } => {
-                let len = number(len_before(&changes[index + 1..], stream_len));
-                (db, command(&[b"XTRIM", key, b"MAXLEN", &len]))
+            StreamDel { id, .. } => put!("XDEL", key, format_stream_id(id)),
+            StreamTrim { .. } => {
+                let len = len_before(&changes[index + 1..], stream_len);
+                put!("XTRIM", key, "MAXLEN", format_u64(len));
             }
-            StreamAck { db, key, group, id } => (db, command(&[b"XACK", key, group, &id_text(id)])),
+            StreamAck { group, id, .. } => put!("XACK", key, group, format_stream_id(id)),
             StreamPending {
-                db,
-                key,
                 group,
                 consumer,
                 id,
                 time,
                 count,
+                ..
             } => {
-                let mut parts = command(&[b"XCLAIM", key, group, consumer, b"0", &id_text(id)]);
-                parts.extend(command(&[
-                    b"TIME",
-                    &number(time),
-                    b"RETRYCOUNT",
-                    &number(count),
-                ]));
-                parts.extend(command(&[b"FORCE", b"JUSTID"]));
-                if let Some(last) = last_id_of(key, group) {
-                    parts.extend(command(&[b"LASTID", &last]));
+                put!("XCLAIM", key, group, consumer, "0", format_stream_id(id));
+                put!("TIME", format_u64(time), "RETRYCOUNT", format_u64(count));
+                put!("FORCE", "JUSTID");
+                if let Some(last) = last_ids.get(&(key, group)) {
+                    put!("LASTID", format_stream_id(*last));
                 }
-                (db, parts)
             }
             // XCLAIM already creates the consumer and sets the group's last ID.
-            StreamGroup { key, group, .. } | StreamConsumer { key, group, .. }
+            StreamGroup { group, .. } | StreamConsumer { group, .. }
                 if claimed.contains(&(key, group)) =>
             {
                 continue;
             }
             StreamGroup {
-                db,
-                key,
-                group,
-                last,
-                read,
+                group, last, read, ..
             } => {
-                let mut parts = command(&[b"XGROUP", b"SETID", key, group, &id_text(last)]);
+                put!("XGROUP", "SETID", key, group, format_stream_id(last));
                 if let Some(read) = read {
-                    parts.extend(command(&[b"ENTRIESREAD", &number(read)]));
+                    put!("ENTRIESREAD", format_u64(read));
                 }
-                (db, parts)
             }
             StreamConsumer {
-                db,
-                key,
-                group,
-                consumer,
-                ..
-            } => (
-                db,
-                command(&[b"XGROUP", b"CREATECONSUMER", key, group, consumer]),
-            ),
+                group, consumer, ..
+            } => put!("XGROUP", "CREATECONSUMER", key, group, consumer),
             _ => continue,
-        };
+        }
 
-        let last = commands.last_mut().filter(|(last_db, _)| *last_db == db);
-        if !last.is_some_and(|(_, last)| merge(last, &parts)) {
-            commands.push((db, parts));
+        if last.0 != db || !merge(&mut last.1, &words) {
+            put_command(&last, out);
+            last.0 = db;
+            std::mem::swap(&mut last.1, &mut words);
         }
     }
-    commands
+    put_command(&last, out);
+}
+
+fn put_command((db, words): &(u32, Vec<Word<'_>>), out: &mut Commands) {
+    if !words.is_empty() {
+        out.push(*db, words);
+    }
 }
 
 /// Returns the length that a stream had before `changes`, given its length `len` after them.
@@ -203,23 +172,24 @@ fn len_before(changes: &[Mutation<'_>], len: usize) -> u64 {
     changes.iter().rev().fold(len as u64, undo)
 }
 
-/// Merges the hash command `next` into `last` if the two differ only in their fields. Returns
-/// whether they were merged.
-fn merge(last: &mut Vec<Bytes>, next: &[Bytes]) -> bool {
+/// Merges the command `next` into `last` if the two differ only in their elements. Returns whether
+/// they were merged.
+fn merge<'a>(last: &mut Vec<Word<'a>>, next: &[Word<'a>]) -> bool {
     // The number of leading words that must match, and whether a field count follows them.
-    let (shared, counted) = match &next[0][..] {
-        b"HSET" | b"HDEL" => (2, false),
+    let (shared, counted) = match next[0].as_ref() {
+        b"HSET" | b"HDEL" | b"SADD" | b"ZADD" | b"LPUSH" | b"RPUSH" => (2, false),
         b"HPERSIST" => (3, true),
         b"HPEXPIREAT" => (4, true),
         _ => return false,
     };
-    if last.len() >= MERGED_ARGS_MAX || !last.starts_with(&next[..shared]) {
+    let is_same = |at: usize| last[at].as_ref() == next[at].as_ref();
+    if !(shared..MERGED_ARGS_MAX).contains(&last.len()) || !(0..shared).all(is_same) {
         return false;
     }
 
     last.extend_from_slice(&next[shared + usize::from(counted)..]);
     if counted {
-        last[shared] = number(last.len() - shared - 1).into();
+        last[shared] = format_u64((last.len() - shared - 1) as u64).into();
     }
     true
 }

@@ -1,25 +1,44 @@
 //! Rewrites commands that depend on time, randomness or blocking into deterministic ones, so that a
 //! Redis replica reaches the same result as the primary.
 
-use bytes::Bytes;
+use smallvec::SmallVec;
 
+use pontoon_keyspace::clock_offset::ClockOffset;
 use pontoon_keyspace::mutation::Mutation;
+use pontoon_resp::number::{format_stream_id, format_u64};
 use pontoon_resp::{Value, parse_value};
 
-use super::{Commands, Done, command, delete_command, id_text, number};
+use super::{Commands, Done, changes, delete_command};
 use crate::command::args::is;
 use crate::command::table::{Control, Flags, Properties};
 
 /// The maximum number of members in one SREM, as in Redis.
 const SREM_MEMBERS: usize = 1024;
 
-impl Done<'_> {
-    fn single(&self, parts: &[&[u8]]) -> Commands {
-        vec![(self.db, command(parts))]
-    }
+type Words<'a> = SmallVec<&'a [u8], 16>;
 
-    fn verbatim(&self) -> Commands {
-        self.single(self.args)
+impl Done<'_> {
+    /// Adds the commands that reproduce this command's effect on a Redis replica.
+    pub(super) fn put_commands(&self, has_written: bool, out: &mut Commands) {
+        // The commands inside a transaction or script are recorded individually.
+        if let Control::Exec | Control::Eval | Control::EvalSha | Control::Fcall = self.spec.control
+        {
+            return;
+        }
+
+        let always_sent = Properties::PUBLISHES.union(Properties::FLUSHES);
+        if !self.spec.has_property(always_sent) {
+            if !has_written {
+                return;
+            }
+            if !self.spec.has(Flags::WRITE.union(Flags::MAY_REPLICATE)) {
+                return self.put_changes(out);
+            }
+            if self.rewrite(out).is_some() {
+                return;
+            }
+        }
+        out.push(self.db, self.args);
     }
 
     fn parsed_reply(&self) -> Option<Value> {
@@ -30,172 +49,141 @@ impl Done<'_> {
     }
 
     fn has_option(&self, from: usize, names: &[&str]) -> bool {
-        let words = self.args.iter().skip(from);
-        words.into_iter().any(|a| names.iter().any(|n| is(a, n)))
+        let mut words = self.args.iter().skip(from);
+        words.any(|a| names.iter().any(|n| is(a, n)))
     }
 
-    /// Returns the commands that reproduce this command's effect on a Redis replica.
-    pub(super) fn to_commands(&self, changes: &[Mutation<'_>], touched: bool) -> Commands {
-        // The commands inside a transaction or script are recorded individually.
-        if let Control::Exec | Control::Eval | Control::EvalSha | Control::Fcall = self.spec.control
-        {
-            return Vec::new();
-        }
-        let always_sent = Properties::PUBLISHES.union(Properties::FLUSHES);
-        if self.spec.has_property(always_sent) {
-            return self.verbatim();
-        }
-
-        if changes.is_empty() && !touched {
-            return Vec::new();
-        }
-        if !self.spec.has(Flags::WRITE.union(Flags::MAY_REPLICATE)) {
-            return self.commands_for(changes);
-        }
-        self.rewrite(self.spec.full_name, changes)
-            .unwrap_or_else(|| self.verbatim())
-    }
-
-    /// Returns a deterministic replacement for the command, or `None` to send it unchanged.
-    fn rewrite(&self, name: &str, changes: &[Mutation<'_>]) -> Option<Commands> {
-        let args = self.args;
-        let key = *args.get(1)?;
-        let expire_at = changes.iter().find_map(|m| match *m {
+    /// The expiry time that the command has set.
+    fn new_expiry(&self) -> Option<u64> {
+        self.changes().find_map(|m| match m {
             Mutation::StrSet { expire_at: at, .. } | Mutation::Expire { at, .. } => Some(at),
             _ => None,
-        });
-        let deleted = changes.iter().any(|m| matches!(m, Mutation::Del { .. }));
-
-        Some(match name {
-            "set" if self.has_option(3, &["ex", "px", "exat"]) => {
-                self.single(&[b"SET", key, args[2], b"PXAT", &number(expire_at?)])
-            }
-            "set" if self.has_option(3, &["get"]) => {
-                let without = args.iter().enumerate();
-                let kept: Vec<&[u8]> = without
-                    .filter(|(at, a)| *at < 3 || !is(a, "get"))
-                    .map(|(_, a)| *a)
-                    .collect();
-                self.single(&kept)
-            }
-            "setex" | "psetex" => {
-                self.single(&[b"SET", key, args[3], b"PXAT", &number(expire_at?)])
-            }
-            "getset" => self.single(&[b"SET", key, args[2]]),
-            "getdel" => self.single(&[b"DEL", key]),
-            "getex" if deleted => self.single(&[delete_command(self.unlink_expired), key]),
-            "getex" if expire_at? == 0 => self.single(&[b"PERSIST", key]),
-            "getex" => self.single(&[b"PEXPIREAT", key, &number(expire_at?)]),
-            "expire" | "pexpire" | "expireat" | "pexpireat" => {
-                if deleted {
-                    self.single(&[delete_command(self.unlink_expired), key])
-                } else {
-                    self.single(&[b"PEXPIREAT", key, &number(self.expire_at)])
-                }
-            }
-            "incrbyfloat" => {
-                self.single(&[b"SET", key, self.parsed_reply()?.as_bytes()?, b"KEEPTTL"])
-            }
-            "hincrbyfloat" => {
-                self.single(&[b"HSET", key, args[2], self.parsed_reply()?.as_bytes()?])
-            }
-            "restore" | "restore-asking" => match expire_at {
-                _ if args[2] == b"0"
-                    || self.has_option(4, &["absttl"]) && self.created_key(changes) =>
-                {
-                    return None;
-                }
-                Some(at) if self.created_key(changes) => {
-                    let at = number(at);
-                    let mut parts = args.to_vec();
-                    parts[2] = &at;
-                    parts.push(b"ABSTTL");
-                    self.single(&parts)
-                }
-                _ => self.single(&[delete_command(self.unlink_replaced), key]),
-            },
-            // Name the deleted documents, because a replica may not have the index.
-            "ft.drop" | "ft.dropindex" => {
-                let mut commands = self.commands_for(changes);
-                commands.extend(self.single(&[b"FT.DROPINDEX", key]));
-                commands
-            }
-            "spop" => return self.rewrite_spop(key, changes),
-            "lmpop" | "blmpop" | "zmpop" | "bzmpop" => return self.rewrite_mpop(name),
-            "blpop" => self.single(&[
-                b"LPOP",
-                self.parsed_reply()?.as_slice()?.first()?.as_bytes()?,
-            ]),
-            "brpop" => self.single(&[
-                b"RPOP",
-                self.parsed_reply()?.as_slice()?.first()?.as_bytes()?,
-            ]),
-            "bzpopmin" => self.single(&[
-                b"ZPOPMIN",
-                self.parsed_reply()?.as_slice()?.first()?.as_bytes()?,
-            ]),
-            "bzpopmax" => self.single(&[
-                b"ZPOPMAX",
-                self.parsed_reply()?.as_slice()?.first()?.as_bytes()?,
-            ]),
-            "blmove" => self.single(&[b"LMOVE", key, args[2], args[3], args[4]]),
-            "brpoplpush" => self.single(&[b"RPOPLPUSH", key, args[2]]),
-            "xadd" => return self.rewrite_xadd(changes),
-            "xtrim" => self.rewrite_xtrim(2),
-            "geoadd" | "xclaim" | "xautoclaim" | "migrate" => self.commands_for(changes),
-            // `Record::group_advanced` has moved the group.
-            "xreadgroup" => {
-                let mut commands = self.commands_for(changes);
-                commands.retain(|(_, words)| words[0] != "XGROUP" || words[1] != "SETID");
-                commands
-            }
-            // Send the stored result, because a replica's sort algorithm may order ties
-            // differently.
-            "geosearchstore" | "georadius" | "georadiusbymember" | "sort" => {
-                self.commands_for(changes)
-            }
-            _ => return None,
         })
     }
 
-    /// Whether RESTORE created a key, rather than only deleting the old one.
-    fn created_key(&self, changes: &[Mutation<'_>]) -> bool {
-        changes.iter().any(|m| !matches!(m, Mutation::Del { .. }))
+    fn has_deleted(&self) -> bool {
+        self.changes().any(|m| matches!(m, Mutation::Del { .. }))
+    }
+
+    /// DEL, or UNLINK if a `lazyfree` setting is on.
+    fn deletion(&self, setting: &str) -> &'static [u8] {
+        delete_command(self.settings.is_on(setting))
+    }
+
+    /// The key from which a blocking command has popped.
+    fn popped_key(&self) -> Option<&[u8]> {
+        Some(self.changes().next()?.key()?.1)
+    }
+
+    /// Adds a deterministic replacement for the command. Returns `None`, with nothing added, to
+    /// send it unchanged.
+    fn rewrite(&self, out: &mut Commands) -> Option<()> {
+        let args = self.args;
+        let key = *args.get(1)?;
+        let mut put = |words: &[&[u8]]| out.push(self.db, words);
+
+        match self.spec.full_name {
+            "set" if self.has_option(3, &["ex", "px", "exat"]) => {
+                let at = format_u64(self.new_expiry()?);
+                put(&[b"SET", key, args[2], b"PXAT", &at]);
+            }
+            "set" if self.has_option(3, &["get"]) => {
+                let options = args[3..].iter().filter(|option| !is(option, "get"));
+                put(&args[..3].iter().chain(options).copied().collect::<Words>());
+            }
+            "setex" | "psetex" => {
+                let at = format_u64(self.new_expiry()?);
+                put(&[b"SET", key, args[3], b"PXAT", &at]);
+            }
+            "getset" => put(&[b"SET", key, args[2]]),
+            "getdel" => put(&[b"DEL", key]),
+            "getex" | "expire" | "pexpire" | "expireat" | "pexpireat" if self.has_deleted() => {
+                put(&[self.deletion("lazyfree-lazy-expire"), key]);
+            }
+            "getex" => match self.new_expiry()? {
+                0 => put(&[b"PERSIST", key]),
+                at => put(&[b"PEXPIREAT", key, &format_u64(at)]),
+            },
+            "expire" | "pexpire" | "expireat" | "pexpireat" => {
+                let at = self.first_key().map_or(0, |key| key.expire_at());
+                let at = ClockOffset::of(self.keyspace).to_cluster(at);
+                put(&[b"PEXPIREAT", key, &format_u64(at)]);
+            }
+            "incrbyfloat" => put(&[b"SET", key, self.parsed_reply()?.as_bytes()?, b"KEEPTTL"]),
+            "hincrbyfloat" => put(&[b"HSET", key, args[2], self.parsed_reply()?.as_bytes()?]),
+            "restore" | "restore-asking" => self.rewrite_restore(put)?,
+            // Name the deleted documents, because a replica may not have the index.
+            "ft.drop" | "ft.dropindex" => {
+                self.put_changes(out);
+                out.push(self.db, &[b"FT.DROPINDEX", key]);
+            }
+            "spop" => self.rewrite_spop(key, put),
+            "lmpop" | "blmpop" | "zmpop" | "bzmpop" => self.rewrite_mpop(put)?,
+            "blpop" => put(&[b"LPOP", self.popped_key()?]),
+            "brpop" => put(&[b"RPOP", self.popped_key()?]),
+            "bzpopmin" => put(&[b"ZPOPMIN", self.popped_key()?]),
+            "bzpopmax" => put(&[b"ZPOPMAX", self.popped_key()?]),
+            "blmove" => put(&[b"LMOVE", key, args[2], args[3], args[4]]),
+            "brpoplpush" => put(&[b"RPOPLPUSH", key, args[2]]),
+            "xadd" => self.rewrite_xadd(put)?,
+            "xtrim" => self.put_with_exact_trim(args, &[], put),
+            // `Record::group_advanced` has moved the group.
+            "xreadgroup" => {
+                let mut commands = Commands::default();
+                changes::translate(&self.complete_changes(), 0, &mut commands);
+                let sets_id = [&b"XGROUP"[..], b"SETID"];
+                out.extend(commands.iter().filter(|op| op.words().take(2).ne(sets_id)));
+            }
+            "geoadd" | "xclaim" | "xautoclaim" | "migrate" => self.put_changes(out),
+            // Send the stored result, because a replica's sort algorithm may order ties
+            // differently.
+            "geosearchstore" | "georadius" | "georadiusbymember" | "sort" => self.put_changes(out),
+            _ => return None,
+        }
+        Some(())
+    }
+
+    /// Rewrites a relative expiry time. If that time has passed, RESTORE has only deleted the key.
+    fn rewrite_restore(&self, put: impl FnOnce(&[&[u8]])) -> Option<()> {
+        let args = self.args;
+        let has_created = || self.changes().any(|m| !matches!(m, Mutation::Del { .. }));
+        if args[2] == b"0" || self.has_option(4, &["absttl"]) && has_created() {
+            return None;
+        }
+
+        match self.new_expiry().map(format_u64) {
+            Some(at) => put(&[&args[..2], &[&at], &args[3..], &[b"ABSTTL"]].concat()),
+            None => put(&[self.deletion("lazyfree-lazy-server-del"), args[1]]),
+        }
+        Some(())
     }
 
     /// Rewrites SPOP as SREM of the chosen members, or as a deletion if it popped them all.
-    fn rewrite_spop(&self, key: &[u8], changes: &[Mutation<'_>]) -> Option<Commands> {
-        let value = self.parsed_reply()?;
-        if self.args.len() == 2 {
-            return Some(self.single(&[b"SREM", key, value.as_bytes()?]));
+    fn rewrite_spop(&self, key: &[u8], mut put: impl FnMut(&[&[u8]])) {
+        let mut words = Words::from([b"SREM", key]);
+        for change in self.changes() {
+            let Mutation::SetDel { member, .. } = change else {
+                return put(&[self.deletion("lazyfree-lazy-server-del"), key]);
+            };
+            if words.len() == 2 + SREM_MEMBERS {
+                put(&words);
+                words.truncate(2);
+            }
+            words.push(member);
         }
-        if matches!(changes, [Mutation::Del { .. }]) {
-            return Some(self.single(&[delete_command(self.unlink_replaced), key]));
-        }
-
-        let members: Vec<&[u8]> = value
-            .as_slice()?
-            .iter()
-            .filter_map(Value::as_bytes)
-            .collect();
-        let commands = members.chunks(SREM_MEMBERS).map(|chunk| {
-            let mut parts: Vec<&[u8]> = vec![b"SREM", key];
-            parts.extend_from_slice(chunk);
-            (self.db, command(&parts))
-        });
-        Some(commands.collect())
+        put(&words);
     }
 
     /// Rewrites LMPOP, ZMPOP and their blocking forms as a pop from the chosen key.
-    fn rewrite_mpop(&self, name: &str) -> Option<Commands> {
+    fn rewrite_mpop(&self, put: impl FnOnce(&[&[u8]])) -> Option<()> {
         let value = self.parsed_reply()?;
         let [key, popped] = value.as_slice()? else {
             return None;
         };
-        let count = number(popped.as_slice()?.len());
+        let count = format_u64(popped.as_slice()?.len() as u64);
 
         // In the blocking forms, the timeout precedes the number of keys.
-        let at = 1 + usize::from(name.starts_with('b'));
+        let at = 1 + usize::from(self.spec.full_name.starts_with('b'));
         let keys: usize = std::str::from_utf8(self.args.get(at)?).ok()?.parse().ok()?;
         let end = self.args.get(at.checked_add(keys)?.checked_add(1)?)?;
         let pop: &[u8] = match end {
@@ -204,13 +192,14 @@ impl Done<'_> {
             e if is(e, "min") => b"ZPOPMIN",
             _ => b"ZPOPMAX",
         };
-        Some(self.single(&[pop, key.as_bytes()?, &count]))
+        put(&[pop, key.as_bytes()?, &count]);
+        Some(())
     }
 
     /// Rewrites XADD with the generated ID.
-    fn rewrite_xadd(&self, changes: &[Mutation<'_>]) -> Option<Commands> {
-        let id = changes.iter().find_map(|m| match *m {
-            Mutation::StreamAdd { id, .. } => Some(id_text(id)),
+    fn rewrite_xadd(&self, put: impl FnOnce(&[&[u8]])) -> Option<()> {
+        let id = self.changes().find_map(|m| match m {
+            Mutation::StreamAdd { id, .. } => Some(format_stream_id(id)),
             _ => None,
         })?;
 
@@ -228,36 +217,35 @@ impl Done<'_> {
         }
 
         let (head, tail) = self.args.split_at_checked(at)?;
-        let mut words = self.make_trim_exact(head, 2);
-        words.push(Bytes::from(id));
-        words.extend(command(tail.get(1..)?));
-        Some(vec![(self.db, words)])
+        let mut entry = Words::from([&id[..]]);
+        entry.extend_from_slice_copy(tail.get(1..)?);
+        self.put_with_exact_trim(head, &entry, put);
+        Some(())
     }
 
-    fn rewrite_xtrim(&self, options: usize) -> Commands {
-        vec![(self.db, self.make_trim_exact(self.args, options))]
-    }
+    /// Puts a command of the words `head` and `tail`. An approximate trim (`~`) in `head` becomes
+    /// an exact trim to the resulting length.
+    fn put_with_exact_trim(&self, head: &[&[u8]], tail: &[&[u8]], put: impl FnOnce(&[&[u8]])) {
+        let len;
+        let mut words = Words::new();
+        if let Some(modifier) = (2..head.len()).find(|at| head[*at] == b"~") {
+            len = format_u64(self.stream_len() as u64);
+            words.extend_from_slice_copy(&head[..modifier - 1]);
+            words.extend_from_slice_copy(&[b"MAXLEN", b"=", &len]);
 
-    /// Replaces an approximate trim (`~`) with an exact trim to the resulting length.
-    fn make_trim_exact(&self, parts: &[&[u8]], options: usize) -> Vec<Bytes> {
-        let Some(modifier) = parts.iter().skip(options).position(|p| *p == b"~") else {
-            return command(parts);
-        };
-
-        let modifier = modifier + options;
-        let mut words = command(&parts[..modifier - 1]);
-        words.push(Bytes::from_static(b"MAXLEN"));
-        words.push(Bytes::from_static(b"="));
-        words.push(Bytes::from(number(self.stream_len)));
-
-        let mut rest = parts.iter().skip(modifier + 2);
-        while let Some(part) = rest.next() {
-            if is(part, "limit") {
-                rest.next();
-            } else {
-                words.push(Bytes::copy_from_slice(part));
+            let mut rest = head.iter().skip(modifier + 2);
+            while let Some(word) = rest.next() {
+                if is(word, "limit") {
+                    rest.next();
+                } else {
+                    words.push(word);
+                }
             }
+        } else {
+            words.extend_from_slice_copy(head);
         }
-        words
+
+        words.extend_from_slice_copy(tail);
+        put(&words);
     }
 }

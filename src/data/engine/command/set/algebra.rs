@@ -1,9 +1,9 @@
 //! Intersections, unions and differences of sets, returned or stored.
 //!
-//! Invariant: the input sets are never copied. The STORE commands copy their result before they
+//! Invariant: the input sets are never copied. The STORE commands build their result before they
 //! replace the destination, because the destination may also be an input.
 
-use pontoon_keyspace::mutation::Mutation;
+use pontoon_keyspace::rdb;
 use pontoon_keyspace::types::{Set, View};
 use pontoon_resp::ReplyBuffer;
 use pontoon_resp::number;
@@ -200,25 +200,18 @@ fn store(
     args: Args<'_>,
     out: &mut ReplyBuffer,
 ) -> Result<(), CommandError> {
-    let db = ctx.db;
-    let key = args[1];
-    let mut result = ScratchVec::new();
+    let limits = ctx.ks.limits;
+    let mut members = ScratchVec::new();
     op.visit(&lookup_sources(ctx, &args[2..])?, |member| {
-        result.push_copy(&member, |copy| copy)
+        members.push(member)
     })?;
-    let result = result.finish()?;
+    let members = members.finish()?;
+    scratch::check_collection(members.len(), members.iter().map(|m| m.len()).sum())?;
+    let result = Set::of_distinct(&members, &limits);
+    drop(members);
 
-    let replaced = ctx.delete(key)?;
-    for member in &result {
-        ctx.mutate(Mutation::SetAdd { db, key, member })?;
-    }
-
-    if !result.is_empty() {
-        ctx.notify(notify::SET, event, key);
-    } else if replaced {
-        ctx.notify(notify::GENERIC, "del", key);
-    }
     out.len_int(result.len());
+    ctx.store_result(args[1], rdb::Value::Set(result), (notify::SET, event))?;
     Ok(())
 }
 

@@ -1,5 +1,6 @@
 //! Set commands that work on the named members, or on all members of one set.
 
+use pontoon_keyspace::ValueRef;
 use pontoon_keyspace::mutation::Mutation;
 use pontoon_keyspace::types::Set;
 use pontoon_resp::ReplyBuffer;
@@ -13,24 +14,33 @@ fn contains(ctx: &Ctx<'_>, key: &[u8], member: &[u8]) -> Result<bool, CommandErr
     Ok(ctx.peek_set(key)?.is_some_and(|set| set.contains(member)))
 }
 
-/// Adds a member to a set that was already looked up. Returns whether the member is new.
-fn add(ctx: &mut Ctx<'_>, key: &[u8], member: &[u8]) -> Result<bool, CommandError> {
-    if contains(ctx, key, member)? {
-        return Ok(false);
-    }
-    let db = ctx.db;
-    ctx.mutate(Mutation::SetAdd { db, key, member })?;
-    Ok(true)
+fn is_member(set: Option<ValueRef<'_>>, member: &[u8]) -> bool {
+    set.and_then(ValueRef::as_set)
+        .is_some_and(|set| set.contains(member))
 }
 
-/// Removes a member from a set that was already looked up. Returns whether the member existed.
-fn remove(ctx: &mut Ctx<'_>, key: &[u8], member: &[u8]) -> Result<bool, CommandError> {
-    if !contains(ctx, key, member)? {
-        return Ok(false);
-    }
+/// Adds members to a set that was already looked up. Returns how many are new.
+fn add(ctx: &mut Ctx<'_>, key: &[u8], members: Args<'_>) -> Result<i64, CommandError> {
     let db = ctx.db;
-    ctx.mutate(Mutation::SetDel { db, key, member })?;
-    Ok(true)
+    let mut added = 0;
+    ctx.mutate_elements(key, members, |set, member| {
+        let is_new = !is_member(set, member);
+        added += i64::from(is_new);
+        is_new.then_some(Mutation::SetAdd { db, key, member })
+    })?;
+    Ok(added)
+}
+
+/// Removes members from a set that was already looked up. Returns how many existed.
+fn remove(ctx: &mut Ctx<'_>, key: &[u8], members: Args<'_>) -> Result<i64, CommandError> {
+    let db = ctx.db;
+    let mut removed = 0;
+    ctx.mutate_elements(key, members, |set, member| {
+        let exists = is_member(set, member);
+        removed += i64::from(exists);
+        exists.then_some(Mutation::SetDel { db, key, member })
+    })?;
+    Ok(removed)
 }
 
 /// Raises the keyspace notification `event` after members were removed, and also `del` if the set
@@ -63,10 +73,7 @@ pub(super) fn sadd(
 ) -> Result<(), CommandError> {
     let key = args[1];
     ctx.set_write(key)?;
-    let mut added = 0;
-    for member in &args[2..] {
-        added += i64::from(add(ctx, key, member)?);
-    }
+    let added = add(ctx, key, &args[2..])?;
 
     if added > 0 {
         ctx.notify(notify::SET, "sadd", key);
@@ -95,10 +102,7 @@ pub(super) fn srem(
 ) -> Result<(), CommandError> {
     let key = args[1];
     ctx.set_write(key)?;
-    let mut count = 0;
-    for member in &args[2..] {
-        count += i64::from(remove(ctx, key, member)?);
-    }
+    let count = remove(ctx, key, &args[2..])?;
 
     if count > 0 {
         notify_removed(ctx, key, "srem");
@@ -143,9 +147,9 @@ pub(super) fn smove(
         return Ok(());
     }
 
-    remove(ctx, from, member)?;
+    remove(ctx, from, &[member])?;
     notify_removed(ctx, from, "srem");
-    if add(ctx, to, member)? {
+    if add(ctx, to, &[member])? > 0 {
         ctx.notify(notify::SET, "sadd", to);
     }
     out.int(1);

@@ -153,9 +153,9 @@ pub(super) fn spop(
                 chosen.push(Small::new(&member));
             });
         }
-        for member in &chosen {
-            ctx.mutate(Mutation::SetDel { db, key, member })?;
-        }
+        ctx.mutate_elements(key, &chosen, |_, member| {
+            Some(Mutation::SetDel { db, key, member })
+        })?;
         chosen.clear();
     }
 

@@ -3,7 +3,7 @@
 
 use pontoon_keyspace::types::stream::Id;
 use pontoon_resp::ReplyBuffer;
-use pontoon_resp::number::{parse_i64, parse_u64};
+use pontoon_resp::number::{format_stream_id, parse_i64, parse_u64};
 
 use crate::command::{Args, CommandError, Cursor, args as arguments};
 
@@ -27,12 +27,12 @@ pub(super) fn ms(id: Id) -> u64 {
 
 /// Writes an id as a bulk string.
 pub(super) fn write(out: &mut ReplyBuffer, id: Id) {
-    out.bulk_display(format_args!("{}-{}", ms(id), id as u64));
+    out.bulk(&format_stream_id(id));
 }
 
 /// Formats an ID as `ms-seq`.
 pub(super) fn text(id: Id) -> String {
-    format!("{}-{}", ms(id), id as u64)
+    format_stream_id(id).to_string()
 }
 
 /// Parses the timestamp or sequence number of an ID as Redis does with `strtoull`. Leading

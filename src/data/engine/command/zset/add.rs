@@ -2,9 +2,11 @@
 
 use smallvec::SmallVec;
 
+use pontoon_keyspace::ValueRef;
+use pontoon_keyspace::mutation::Mutation;
 use pontoon_resp::ReplyBuffer;
 
-use super::put;
+use super::stored_score;
 use crate::command::args::float;
 use crate::command::settings::notify;
 use crate::command::table::{Command, command};
@@ -170,27 +172,32 @@ pub(crate) fn add(
     let mut updated = 0;
     let mut result = None;
 
-    // Most commands have one member, so reuse the key's lookup for the first score.
-    let zset = ctx.zset_write(key)?;
-    let first = pairs.first().and_then(|(_, member)| zset?.score(member));
-    for (at, &(score, member)) in pairs.iter().enumerate() {
-        let old = match at {
-            0 => first,
-            _ => ctx.peek_zset(key)?.and_then(|zset| zset.score(member)),
-        };
-        let Some(new) = options.new_score(old, score)? else {
-            continue;
-        };
+    let db = ctx.db;
+    let limits = ctx.ks.limits;
+    let mut failure = Ok(());
+
+    ctx.zset_write(key)?;
+    ctx.mutate_elements(key, pairs, |zset, &(score, member)| {
+        let zset = zset.and_then(ValueRef::as_zset);
+        let old = zset.and_then(|zset| zset.score(member));
+        // Only INCR can fail, which has a single member.
+        let new = options.new_score(old, score);
+        let new = new.map_err(|error| failure = Err(error)).ok()??;
+
         result = Some(new);
-        if old == Some(new) {
-            continue;
-        }
-        put(ctx, key, member, new)?;
         match old {
-            None => added += 1,
+            Some(old) if old == new => return None,
             Some(_) => updated += 1,
+            None => added += 1,
         }
-    }
+        Some(Mutation::ZSetAdd {
+            db,
+            key,
+            member,
+            score: stored_score(zset, member, new, &limits),
+        })
+    })?;
+    failure?;
 
     match result {
         Some(score) if options.incr => out.double(score),

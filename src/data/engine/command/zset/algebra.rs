@@ -13,7 +13,7 @@ use pontoon_keyspace::types::zset::order;
 use pontoon_keyspace::types::{Set, View, ZSet};
 use pontoon_resp::ReplyBuffer;
 
-use super::{Shape, emit, replace};
+use super::{Shape, build, emit};
 use crate::command::args::int;
 use crate::command::scratch;
 use crate::command::table::{Command, command};
@@ -160,15 +160,16 @@ pub(super) fn store(
     op: Op,
 ) -> Result<(), CommandError> {
     let query = Query::parse(ctx, args, 2, op, Output::Store)?;
-    let result = scratch::scored_copies(query.result(ctx, op)?.into_iter())?;
+    let members = query.result(ctx, op)?;
+    let borrow = || members.iter().map(|(member, score)| (&**member, *score));
+    let result = build(borrow, &ctx.ks.limits)?;
+    drop(members);
     let event = match op {
         Op::Union => "zunionstore",
         Op::Inter => "zinterstore",
         Op::Diff => "zdiffstore",
     };
-    replace(ctx, args[1], &result, event)?;
-    out.len_int(result.len());
-    Ok(())
+    super::store(ctx, args[1], result, event, out)
 }
 
 pub(super) const ZINTERCARD: Command = command! {

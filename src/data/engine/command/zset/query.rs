@@ -1,10 +1,10 @@
 //! ZRANGE and its older forms, ZRANGESTORE, ZCOUNT and ZLEXCOUNT.
 
+use pontoon_keyspace::types::ZSet;
 use pontoon_resp::ReplyBuffer;
 
 use super::range::{self, Range};
-use super::{Member, Shape, emit, replace};
-use crate::command::scratch;
+use super::{Shape, build, emit, store};
 use crate::command::table::{Command, ReadCommand, command, read};
 use crate::command::{Args, CommandError, Ctx, Cursor, Lookups};
 
@@ -235,18 +235,16 @@ pub(crate) fn zrangestore(
     out: &mut ReplyBuffer,
 ) -> Result<(), CommandError> {
     let query = Query::parse(args, 2, None, None, true)?;
-    let members: Vec<Member> = match ctx.zset(query.key)? {
-        None => Vec::new(),
+    let limits = ctx.ks.limits;
+    let result = match ctx.zset(query.key)? {
+        None => ZSet::new(),
         Some(zset) => {
             let span = query.range.span(zset, query.rev);
             let span = range::limit(span, query.rev, query.offset, query.count);
-            scratch::scored_copies(range::members(zset, span, false))?
+            build(|| range::members(zset, span.clone(), false), &limits)?
         }
     };
-
-    replace(ctx, args[1], &members, "zrangestore")?;
-    out.len_int(members.len());
-    Ok(())
+    store(ctx, args[1], result, "zrangestore", out)
 }
 
 pub(super) const ZCOUNT: ReadCommand = command! {

@@ -1,6 +1,9 @@
 //! Commands that remove members: ZREM, ZREMRANGEBY*, ZPOPMIN, ZPOPMAX and ZMPOP.
 
+use smallvec::SmallVec;
+
 use pontoon_keyspace::mutation::Mutation;
+use pontoon_keyspace::rdb;
 use pontoon_keyspace::types::{Small, ZSet};
 use pontoon_resp::ReplyBuffer;
 
@@ -18,8 +21,9 @@ const REMOVE_STEP_BYTES: usize = 32 * 1024;
 /// Minimum number of removed members for which the sorted set may be rebuilt from the remaining
 /// members, instead of removing members one by one.
 const BULK_REMOVAL_MIN: usize = 64;
-/// A sorted set is rebuilt only if at least this many members are removed for each one kept.
-const REMOVED_PER_KEPT_MIN: usize = 3;
+/// A sorted set is rebuilt only if at most this many members are kept for every two that are
+/// removed. Building a member is faster than removing one, but it needs memory and is logged.
+const KEPT_PER_TWO_REMOVED_MAX: usize = 3;
 
 /// An end of a sorted set, from which members are popped.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -54,15 +58,12 @@ fn zrem(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), 
     let key = args[1];
     ctx.zset_write(key)?;
     let mut removed = 0;
-    for member in &args[2..] {
-        let Some(zset) = ctx.peek_zset(key)? else {
-            break;
-        };
-        if zset.score(member).is_some() {
-            remove_member(ctx, key, member)?;
-            removed += 1;
-        }
-    }
+    let db = ctx.db;
+    ctx.mutate_elements(key, &args[2..], |zset, member| {
+        zset?.as_zset()?.score(member)?;
+        removed += 1;
+        Some(Mutation::ZSetDel { db, key, member })
+    })?;
 
     notify_removed(ctx, key, removed, "zrem");
     out.len_int(removed);
@@ -306,7 +307,8 @@ fn remove_span(
         span.end -= remove_in_bulk(ctx, key, span.clone())?;
     }
 
-    let mut step = Vec::new();
+    let db = ctx.db;
+    let mut step = SmallVec::<Small, 2>::new();
     while !span.is_empty()
         && let Some(zset) = ctx.peek_zset(key)?
     {
@@ -320,9 +322,10 @@ fn remove_span(
         }
 
         span.end -= step.len();
-        for member in step.drain(..) {
-            remove_member(ctx, key, &member)?;
-        }
+        ctx.mutate_elements(key, &step, |_, member| {
+            Some(Mutation::ZSetDel { db, key, member })
+        })?;
+        step.clear();
     }
 
     notify_removed(ctx, key, count, event);
@@ -330,7 +333,7 @@ fn remove_span(
 }
 
 /// Removes a large range of ranks by deleting the key and adding back the other members, if those
-/// are few. Returns the number of members removed, which may be 0. They are the last ones of
+/// are not many more. Returns the number of members removed, which may be 0. They are the last ones of
 /// `span`; the caller must remove the rest.
 fn remove_in_bulk(ctx: &mut Ctx<'_>, key: &[u8], mut span: Span) -> Result<usize, CommandError> {
     let db = ctx.db;
@@ -347,40 +350,34 @@ fn remove_in_bulk(ctx: &mut Ctx<'_>, key: &[u8], mut span: Span) -> Result<usize
             .saturating_sub(len - span.len())
             .min(span.len());
     }
-    if span.len() < REMOVED_PER_KEPT_MIN * (len - span.len()) {
+    let kept_len = len - span.len();
+    if 2 * kept_len > KEPT_PER_TWO_REMOVED_MAX * span.len() {
         return Ok(0);
     }
 
-    let kept = [0..span.start, span.end..len].into_iter();
-    let kept = kept.flat_map(|part| range::members(zset, part, false));
-    let kept = scratch::scored_copies(kept)?;
+    let kept = || {
+        let before = range::members(zset, 0..span.start, false);
+        let mut both = before.chain(range::members(zset, span.end..len, false));
+        (0..kept_len).map(move |_| both.next().expect("the ranges have this many members"))
+    };
+    // Removing members one by one needs no memory.
+    let Ok(kept) = super::build(kept, &ctx.ks.limits) else {
+        return Ok(0);
+    };
     let at = ctx.peek_entry(db, key).map_or(0, |entry| entry.expire_at);
     let changes = ctx.turn.count + span.len() as u64;
 
     ctx.mutate(Mutation::Del { db, key })?;
-    for &(ref member, score) in &kept {
-        ctx.mutate(Mutation::ZSetAdd {
-            db,
-            key,
-            member,
-            score,
-        })?;
-    }
-    if at != 0 && !kept.is_empty() {
-        ctx.mutate(Mutation::Expire { db, key, at })?;
+    if kept_len > 0 {
+        ctx.put_value(key, rdb::Value::ZSet(kept), 0)?;
+        if at != 0 {
+            ctx.mutate(Mutation::Expire { db, key, at })?;
+        }
     }
 
     // Redis counts one change for each removed member.
     ctx.turn.count = changes;
     Ok(span.len())
-}
-
-fn remove_member(ctx: &mut Ctx<'_>, key: &[u8], member: &[u8]) -> Result<(), CommandError> {
-    ctx.mutate(Mutation::ZSetDel {
-        db: ctx.db,
-        key,
-        member,
-    })
 }
 
 /// Raises the keyspace notification `event` if members were removed, and also `del` if the sorted

@@ -18,7 +18,7 @@ use super::{Part, owns};
 use crate::EngineState;
 use crate::budget::transactions::run_command;
 use crate::command::CommandError;
-use crate::command::propagate::Op;
+use crate::command::propagate::Commands;
 use crate::limits::EFFECTS_LEN_MAX;
 use crate::transactions::SKEW_MAX_MS;
 use crate::transactions::tentative::{self, Changes};
@@ -66,9 +66,7 @@ impl Summary {
             .flatten()
             .any(|mutation| matches!(mutation, Mutation::Rename { .. } | Mutation::Copy { .. }));
 
-        let ops = draft.commands.iter().flatten();
-        let args = ops.flat_map(|op| &op.args);
-        self.bytes += args.map(|arg| size_of_val(arg) + arg.len()).sum::<usize>();
+        self.bytes += draft.commands.as_ref().map_or(0, Commands::bytes);
         self.bytes += draft.changes.bytes();
         self.weight += draft.weight;
     }
@@ -79,7 +77,7 @@ pub struct Draft {
     /// The keys that the step has used or changed.
     pub keys: KeySet,
     /// The step's commands for Redis replicas, if they are known.
-    pub commands: Option<Vec<Op>>,
+    pub commands: Option<Commands>,
     changes: Changes,
     /// See [`Summary::weight`].
     weight: usize,
@@ -191,7 +189,7 @@ impl Part {
         commands: impl FnOnce(&mut EngineState) -> Result<(), CommandError>,
     ) -> Result<Draft, CommandError> {
         let now_ms = std::mem::replace(&mut state.now_ms, self.now_ms);
-        let recorded = state.record.len();
+        let recorded = state.record.commands.len();
         let batch_weight = state.pending.effects.weight();
         let mark = tentative::begin(state);
 
@@ -214,7 +212,7 @@ impl Part {
         let is_too_large = batch_weight + self.summary.weight + weight > EFFECTS_LEN_MAX / 2
             || mark.mutations_len(state) > PART_BYTES_MAX
             || Locks::of(&state.ks).noted.bytes() > PART_BYTES_MAX;
-        let commands = state.record.split_off(recorded);
+        let commands = state.record.commands.split_off(recorded);
         if result.is_err() || is_too_large {
             mark.roll_back(state);
             replayed_len = 0;
@@ -266,7 +264,7 @@ impl Part {
         self.changes.mutations.extend(draft.changes.mutations);
         self.changes.events.extend(draft.changes.events);
         match (&mut self.commands, draft.commands) {
-            (Some(earlier), Some(commands)) => earlier.extend(commands),
+            (Some(earlier), Some(commands)) => earlier.extend(commands.iter()),
             _ => self.commands = None,
         }
         tentative::apply(state, &draft.scripts)

@@ -4,7 +4,7 @@
 //! (0 for none). Otherwise the vector holds no times at all.
 
 use crate::types::packed;
-use crate::types::size::{reserve_class, vec_bytes};
+use crate::types::size::{alloc_size, reserve_class, vec_bytes};
 
 /// Maximum number of fields, and maximum bytes, of a packed hash that has long fields or values
 /// (`Pack::oversized`). A larger one is converted to a hash table.
@@ -32,6 +32,17 @@ struct Offsets {
 }
 
 impl Pack {
+    pub(super) fn with_capacity(bytes: usize) -> Self {
+        Pack {
+            buf: Vec::with_capacity(bytes),
+            ..Pack::default()
+        }
+    }
+
+    pub(super) fn shrink_to_class(&mut self) {
+        self.buf.shrink_to(alloc_size(self.buf.len()));
+    }
+
     pub(super) fn len(&self) -> usize {
         self.len.into()
     }
@@ -111,6 +122,7 @@ impl Pack {
     /// Sets a field and clears its expiry time. Returns the old value.
     pub(super) fn set(&mut self, field: &[u8], value: &[u8]) -> Option<Box<[u8]>> {
         let Some(place) = self.place(field) else {
+            reserve_class(&mut self.buf, field.len() + value.len() + 2);
             packed::put(&mut self.buf, field);
             packed::put(&mut self.buf, value);
             if self.expiring > 0 {

@@ -27,29 +27,21 @@ impl List {
         }
 
         packed::put_len(out, first);
-        for value in self.iter() {
-            packed::put_len(out, value.len() as u64);
-            out.extend_from_slice(value);
-        }
+        self.chunks.iter().for_each(|chunk| chunk.put_packed(out));
         true
     }
 
     /// Deserializes a list from the output of [`List::write_record`].
     pub(crate) fn from_record(image: &[u8]) -> List {
-        let (first, mut at) = packed::get_len(image, 0);
+        let (first, at) = packed::get_len(image, 0);
         let mut list = List {
             first: (first >> 1) as i64 ^ -((first & 1) as i64),
             ..List::default()
         };
 
-        while at < image.len() {
-            let (value, next) = packed::get(image, at);
-            list.append(value);
-            if list.len == 1 {
-                let rest = image.len() - next;
-                list.edit(0, |chunk| chunk.reserve(rest + rest / 8));
-            }
-            at = next;
+        if at < image.len() {
+            let chunk = Chunk::from_packed(&image[at..], |value| list.count_added(value));
+            list.insert_chunk(0, list.first, chunk);
         }
         list
     }

@@ -43,7 +43,7 @@ pub struct Summary {
 
 /// Passes the content of an RDB file to `visit`, including expired keys. A file that `has_commands`
 /// is an append-only file, which can start with RDB data. `renames` has the original and the new
-/// name of each command that `rename-command` has renamed.
+/// name of each command that `rename-command` has renamed. Values are decoded with `limits`.
 ///
 /// # Errors
 /// Fails if the file is unreadable, if its RDB data is corrupt, or if `visit` fails.
@@ -51,6 +51,7 @@ pub fn read_at_startup(
     mut input: impl BufRead,
     has_commands: bool,
     renames: &[(&str, Vec<u8>)],
+    limits: Limits,
     visit: &mut dyn FnMut(Record<'_>) -> anyhow::Result<()>,
 ) -> anyhow::Result<Summary> {
     let mut summary = Summary {
@@ -62,7 +63,7 @@ pub fn read_at_startup(
     let is_rdb = rdb::is_rdb(input.fill_buf()?);
     ensure!(is_rdb || has_commands, "it is not an RDB file");
     if is_rdb {
-        let mut reader = Reader::new(&mut input, Limits::default())?;
+        let mut reader = Reader::new(&mut input, limits)?;
         while let Some(item) = next_item(&mut reader)? {
             visit(Record::Item(item))?;
         }
@@ -142,7 +143,7 @@ mod tests {
 
     fn read(bytes: &[u8]) -> (Vec<String>, Summary) {
         let mut found = Vec::new();
-        let summary = read_at_startup(bytes, true, &[], &mut |record| {
+        let summary = read_at_startup(bytes, true, &[], Limits::default(), &mut |record| {
             if let Record::Command { db, words } = record {
                 found.push(format!("{db} {}", words.join(&b' ').escape_ascii()));
             }
