@@ -11,6 +11,7 @@ use std::time::Duration;
 use anyhow::{Context, bail};
 use rustls::ClientConfig;
 use rustls::pki_types::ServerName;
+use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
@@ -62,8 +63,18 @@ pub(crate) fn request(words: &[&[u8]]) -> Vec<u8> {
 }
 
 /// A connection that sends requests and waits for their replies.
-pub(crate) struct Client {
-    inner: AsyncClient<TlsStream<TcpStream>>,
+pub(crate) struct Client<S = TlsStream<TcpStream>> {
+    inner: AsyncClient<S>,
+}
+
+impl Client<TcpStream> {
+    /// Like [`Client::connect`], without TLS.
+    pub(crate) async fn connect_plain(addr: SocketAddr, password: &str) -> anyhow::Result<Self> {
+        let tcp = TcpStream::connect(addr).await;
+        let tcp = tcp.with_context(|| format!("cannot connect to {addr}"))?;
+        tcp.set_nodelay(true)?;
+        Client::log_in(tcp, password).await
+    }
 }
 
 impl Client {
@@ -79,16 +90,7 @@ impl Client {
             let stream = TlsConnector::from(target.tls.clone())
                 .connect(name, tcp)
                 .await?;
-
-            let inner = AsyncClient::new(stream, usize::MAX, Some(READ_TIMEOUT));
-            let mut client = Client { inner };
-            if !target.password.is_empty() {
-                client
-                    .ask(&[b"AUTH", target.password.as_bytes()])
-                    .await
-                    .context("AUTH")?;
-            }
-            anyhow::Ok(client)
+            Client::log_in(stream, &target.password).await
         };
 
         match tokio::time::timeout(CONNECT_TIMEOUT, connect).await {
@@ -103,6 +105,18 @@ impl Client {
     /// Returns the socket and the TLS session, for a caller that does its own I/O.
     pub(crate) fn into_parts(self) -> (TcpStream, rustls::ClientConnection) {
         self.inner.into_stream().into_inner()
+    }
+}
+
+impl<S: AsyncRead + AsyncWrite + Unpin> Client<S> {
+    async fn log_in(stream: S, password: &str) -> anyhow::Result<Self> {
+        let inner = AsyncClient::new(stream, usize::MAX, Some(READ_TIMEOUT));
+        let mut client = Client { inner };
+        if !password.is_empty() {
+            let reply = client.ask(&[b"AUTH", password.as_bytes()]).await;
+            reply.context("AUTH")?;
+        }
+        Ok(client)
     }
 
     /// Sends a command and waits for its reply.
@@ -134,6 +148,15 @@ impl Client {
     /// # Errors
     /// Fails if any reply is an error or does not arrive.
     pub(crate) async fn ask_many(&mut self, requests: &[u8], count: u64) -> anyhow::Result<()> {
+        self.count_blanks(requests, count).await.map(drop)
+    }
+
+    /// Like [`Client::ask_many`], and returns how many of the replies were blank.
+    pub(crate) async fn count_blanks(
+        &mut self,
+        requests: &[u8],
+        count: u64,
+    ) -> anyhow::Result<u64> {
         self.inner.send_bytes(requests).await?;
 
         let mut counter = Counter::default();
@@ -147,7 +170,7 @@ impl Client {
         if let Some(error) = counter.first_error() {
             bail!("{} of {count} requests failed: {error}", counter.errors());
         }
-        Ok(())
+        Ok(counter.blanks())
     }
 
     pub(crate) async fn config_set(&mut self, name: &str, value: &str) -> anyhow::Result<()> {

@@ -1,370 +1,405 @@
-//! Runs every data command on a large value in Pontoon and in Valkey, and compares the cost.
+//! Compares the CPU time that Pontoon and Valkey spend on every data command, on the patterns that
+//! applications use, and on the events in a server's life.
 //!
-//! Each round builds the value in an empty server and sends all calls of the command as one
-//! pipeline. Time is measured until the last reply, so it includes the log sync. Peak memory and
-//! bytes written are measured until Pontoon's store has been flushed. The median of the rounds is
-//! reported, so that an occasional compaction or log preallocation does not distort the result.
+//! - `cases` and `patterns` define the rows that run on long-lived servers, with `fixtures` for
+//!   their data and `template` for their requests. `life` has the rows that need a new process.
+//! - `traffic` sends a row's calls, `server` measures them, and `report` summarizes the results.
+//!
+//! Both servers get the same requests on the same data, and take turns to go first.
 
 mod cases;
 mod fixtures;
+mod life;
+mod patterns;
+mod report;
+mod server;
+mod template;
+mod traffic;
 
-use std::path::PathBuf;
-use std::time::Instant;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use serde_json::json;
 
-use pontoon_control::plan::Plan;
-use pontoon_proto::Empty;
-use pontoon_resp::{Value, put_request};
-use pontoon_term::{ExitStatus, print, table};
+use pontoon_term::{ExitStatus, print};
 
-use super::client::Client;
-use super::cluster::{self, Pontoon};
-use super::process;
-use super::redis::Redis;
-use super::stats::{Spread, rounded};
+use super::cluster::ClusterArgs;
+use super::pairs::order;
 use super::workdir::IoArgs;
 use cases::Case;
+use report::{Report, Row};
+use server::{APPEND_ONLY, Program, Server, Usage};
 
-/// A case is listed as slow if it takes more than this many times Valkey's time.
-const RATIO_MAX: f64 = 3.0;
-/// Number of requests per pipeline while the values of a case are being built.
-const SETUP_PIPELINE: usize = 2000;
+/// `--quick` divides the sizes of the rows in `life` by this number.
+const QUICK_DIVISOR: usize = 10;
+/// The overhead of a measurement varies, so a row counts as at least this fraction of it.
+const RESOLUTION: f64 = 0.1;
 
-/// Compare the cost of every data command on a large value with Valkey
+/// Compare the CPU time of every command with Valkey's
 ///
-/// Reports the time per call, and the growth of peak memory and the bytes written to disk for all
-/// calls of a case. Both servers sync before they reply.
+/// There are rows for every command that reads or changes data, on small and on large values, and
+/// for patterns such as transactions, scripts, waiting workers and publishing. A second table has
+/// the rows for writes with the default flags, loading, saving, restarting, stopping and idling.
+///
+/// Each row is measured in pairs of runs. The report has the median ratio of the pairs with the
+/// lowest and the highest, the worst row first. The exit code is 1 if a row fails.
+///
+/// --memory and --set apply only to the node, which always allows all commands.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
   pontoon bench commands
-  pontoon bench commands --only lrem,setbit --elements 1000000 --output json")]
+  pontoon bench commands --quick --deployment server
+  pontoon bench commands --only lrem,setbit --elements 1000000 --output json
+  pontoon bench commands --only 'large zset,pattern:,load:' --rounds 9
+  pontoon bench commands --binary ./old --redis-server /opt/redis/redis-server")]
 pub(crate) struct Args {
-    #[command(flatten)]
-    pontoon: cluster::ClusterArgs,
-    /// Elements of each collection; a large string has 100 times as many bytes
-    #[arg(long, value_name = "N", default_value_t = 100_000, value_parser = clap::value_parser!(u32).range(1000..=2_000_000))]
-    elements: u32,
-    /// Rounds for each case
-    #[arg(long, value_name = "N", default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..=101))]
-    rounds: u32,
-    /// Measure only these commands
-    #[arg(long, value_name = "COMMAND,...", value_delimiter = ',')]
+    /// What to compare with Valkey, which has an append-only file
+    #[arg(
+        long,
+        value_enum,
+        value_name = "KIND,...",
+        value_delimiter = ',',
+        default_value = "server,node"
+    )]
+    deployment: Vec<Deployment>,
+    /// Measure only the rows of these commands, or the rows whose names contain these texts
+    #[arg(long, value_name = "TEXT,...", value_delimiter = ',')]
     only: Vec<String>,
-    #[command(flatten)]
-    io: IoArgs,
+    /// Pairs of runs for each row
+    #[arg(long, value_name = "N", default_value_t = 3, default_value_if("quick", "true", "1"), value_parser = clap::value_parser!(u32).range(1..=101))]
+    rounds: u32,
+    /// Run one pair for each row, and the second table with a tenth of the data
+    #[arg(long)]
+    quick: bool,
+    /// Elements of a large collection; a large string has 100 times as many bytes
+    #[arg(long, value_name = "N", default_value_t = 20_000, value_parser = clap::value_parser!(u32).range(1000..=2_000_000))]
+    elements: u32,
+    /// Path of the pontoon binary to measure [default: this one]
+    #[arg(long, value_name = "PATH")]
+    binary: Option<PathBuf>,
     /// Path of the valkey-server binary
     #[arg(long, value_name = "PATH", default_value = "valkey-server")]
     valkey_server: PathBuf,
+    /// Path of a redis-server binary, for the commands that Valkey lacks
+    #[arg(long, value_name = "PATH")]
+    redis_server: Option<PathBuf>,
+    #[command(flatten)]
+    node: ClusterArgs,
+    #[command(flatten)]
+    io: IoArgs,
 }
 
-/// The time, memory and disk writes that one benchmark case took on one server.
-#[derive(Debug, Clone, Copy)]
-struct Cost {
-    us_per_call: f64,
-    /// CPU time per call in microseconds, summed over the server's threads until the last reply.
-    cpu_us_per_call: f64,
-    peak_bytes: f64,
-    written_bytes: f64,
+#[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
+enum Deployment {
+    /// `pontoon server` with an append-only file
+    Server,
+    /// One node with a log and a store, and async durability
+    Node,
 }
 
-impl Cost {
-    fn median(rounds: &[Cost]) -> Option<Cost> {
-        let of = |field: fn(&Cost) -> f64| Some(Spread::of(rounds.iter().map(field))?.median);
-        Some(Cost {
-            us_per_call: of(|cost| cost.us_per_call)?,
-            cpu_us_per_call: of(|cost| cost.cpu_us_per_call)?,
-            peak_bytes: of(|cost| cost.peak_bytes)?,
-            written_bytes: of(|cost| cost.written_bytes)?,
-        })
-    }
-
-    fn json(self) -> serde_json::Value {
-        json!({
-            "us_per_call": rounded(self.us_per_call),
-            "cpu_us_per_call": rounded(self.cpu_us_per_call),
-            "peak_bytes": self.peak_bytes as u64,
-            "written_bytes": self.written_bytes as u64,
-        })
-    }
-}
-
-struct Row {
-    case: Case,
-    pontoon: Cost,
-    /// `None` if Valkey lacks the command.
-    valkey: Option<Cost>,
-}
-
-impl Row {
-    fn ratio(&self) -> Option<f64> {
-        Some(self.pontoon.us_per_call / self.valkey?.us_per_call)
-    }
-
-    fn cells(&self) -> Vec<String> {
-        let number = |value: Option<f64>| value.map_or("-".into(), |value| format!("{value:.1}"));
-        let both = |field: fn(Cost) -> f64| {
-            format!(
-                "{:.1} / {}",
-                field(self.pontoon),
-                number(self.valkey.map(field))
-            )
-        };
-
-        vec![
-            self.case.line.into(),
-            self.case.value.into(),
-            self.case.calls.to_string(),
-            number(self.ratio()),
-            both(|cost| cost.us_per_call),
-            both(|cost| cost.peak_bytes / 1024.0 / 1024.0),
-            both(|cost| cost.written_bytes / 1024.0),
-        ]
-    }
-
-    fn json(&self) -> serde_json::Value {
-        json!({
-            "command": self.case.line,
-            "value": self.case.value,
-            "calls": self.case.calls,
-            "ratio": self.ratio().map(rounded),
-            "pontoon": self.pontoon.json(),
-            "valkey": self.valkey.map(Cost::json),
-        })
+impl Deployment {
+    fn name(self) -> &'static str {
+        match self {
+            Deployment::Server => "server",
+            Deployment::Node => "node",
+        }
     }
 }
 
 pub(crate) async fn run(args: &Args) -> anyhow::Result<ExitStatus> {
-    let cases = select_cases(&args.only)?;
+    let filter = Filter::new(&args.only)?;
     let scratch = args.io.scratch()?;
-
-    let valkey = Redis::start(&args.valkey_server, &scratch.create_dir("valkey")?, None).await;
-    let mut valkey = valkey.context("cannot start Valkey; pass its path with --valkey-server")?;
-    let mut theirs = Server {
-        client: Client::connect(valkey.target()).await?,
-        pid: valkey.pid(),
-        cluster: None,
-    };
-    theirs
-        .send(&["CONFIG SET auto-aof-rewrite-percentage 0"])
-        .await?;
-
-    let dir = scratch.path.join("pontoon");
-    let pontoon = Pontoon::start(&dir, Plan::Hobbyist, &args.pontoon).await?;
-    let mut ours = Server {
-        client: Client::connect(&pontoon.leader()?.1).await?,
-        pid: *pontoon.pids(false)?.first().context("no node is running")?,
-        cluster: Some(&pontoon),
-    };
-
-    let mut rows = Vec::new();
-    for case in cases {
-        let row = compare(args, case, &mut ours, &mut theirs).await;
-        let row = row.with_context(|| format!("{} on {}", case.line, case.value))?;
-        progress!("{}", row.cells().join("  "));
-        rows.push(row);
-
-        // Rewrite Valkey's append-only file, which would otherwise grow with every case.
-        theirs.send(&["FLUSHALL SYNC", "BGREWRITEAOF"]).await?;
-        valkey.wait_settled().await?;
+    let mut reports = Vec::new();
+    for deployment in &args.deployment {
+        let report = compare(args, *deployment, &filter, &scratch.path).await?;
+        reports.push((deployment.name(), report));
     }
 
-    report(args, &valkey.version().await?, &rows);
+    let text = || Vec::from_iter(reports.iter().map(|(_, report)| report.text())).join("\n");
+    let json = || {
+        let mut json = json!({ "elements": args.elements, "rounds": args.rounds });
+        for (name, report) in &reports {
+            json[name] = report.json();
+        }
+        json
+    };
+    print(args.io.output, text, json);
+
+    let failures: usize = reports
+        .iter()
+        .map(|(_, report)| report.failures.len())
+        .sum();
+    ensure!(
+        failures == 0,
+        "rows that failed: {failures}; the report has their errors"
+    );
     Ok(ExitStatus::Yes)
-}
-
-fn select_cases(only: &[String]) -> anyhow::Result<Vec<Case>> {
-    let is_named = |case: &Case, name: &String| case.command().eq_ignore_ascii_case(name);
-    let mut cases = cases::all();
-    for name in only {
-        ensure!(
-            cases.iter().any(|case| is_named(case, name)),
-            "--only: there is no case for {name:?}; name a data command, such as LREM"
-        );
-    }
-
-    cases.retain(|case| only.is_empty() || only.iter().any(|name| is_named(case, name)));
-    Ok(cases)
 }
 
 async fn compare(
     args: &Args,
-    case: Case,
-    ours: &mut Server<'_>,
-    theirs: &mut Server<'_>,
-) -> anyhow::Result<Row> {
-    let elements = args.elements as usize;
-    let setup = case.setup(elements)?;
-    let is_shared = theirs.supports(case.command()).await?;
+    deployment: Deployment,
+    filter: &Filter,
+    dir: &Path,
+) -> anyhow::Result<Report> {
+    let binary = args.binary.clone().map_or_else(super::node_binary, Ok)?;
+    let (title, pontoon) = match deployment {
+        Deployment::Server => ("One server", Program::Server(binary)),
+        Deployment::Node => (
+            "A node with a log and a store",
+            Program::Node(binary, args.node.clone()),
+        ),
+    };
+    let is_node = deployment == Deployment::Node;
+    let peer = |binary: &PathBuf| Program::Peer {
+        binary: binary.clone(),
+        has_password: is_node,
+    };
+    let valkey = peer(&args.valkey_server);
 
-    let mut pontoon = Vec::new();
-    let mut valkey = Vec::new();
-    for _ in 0..args.rounds {
-        pontoon.push(
-            ours.measure(case, &setup, elements)
-                .await
-                .context("Pontoon")?,
-        );
-        if is_shared {
-            valkey.push(
-                theirs
-                    .measure(case, &setup, elements)
-                    .await
-                    .context("Valkey")?,
+    let mut ours = Side::start(&pontoon, dir).await?;
+    let first = Side::start(&valkey, dir).await;
+    let mut peers = vec![first.context("cannot start Valkey; pass its path with --valkey-server")?];
+    if let Some(redis) = &args.redis_server {
+        peers.push(Side::start(&peer(redis), dir).await?);
+    }
+
+    let mut cases = [
+        cases::all(args.elements as usize, usize::MAX),
+        patterns::all(),
+    ]
+    .concat();
+    cases.retain(|case| filter.selects(&case.name));
+    // Reads come first among the rows with the same data, so that it is built less often.
+    cases.sort_by_cached_key(|case| (case.data, !case.is_read_only()));
+    let mut life = life::all(is_node, if args.quick { QUICK_DIVISOR } else { 1 });
+    life.retain(|row| filter.selects(&row.case.name));
+
+    let total = cases.len() + life.len();
+    let mut done = 0;
+    let mut failures = Vec::new();
+    let mut record = |name: &str, result: anyhow::Result<Row>| {
+        done += 1;
+        let outcome = result
+            .as_ref()
+            .map_or_else(|error| format!("{error:#}"), Row::ratio_text);
+        progress!("{} {done}/{total}: {name}: {outcome}", deployment.name());
+        result
+            .inspect_err(|_| failures.push((name.to_string(), outcome)))
+            .ok()
+    };
+
+    let mut report = Report {
+        title,
+        ..Report::default()
+    };
+    for case in &cases {
+        let result = compare_case(case, args.rounds, &mut ours, &mut peers).await;
+        for side in peers.iter_mut().chain([&mut ours]) {
+            side.server.check().with_context(|| case.name.clone())?;
+        }
+        report.rows.extend(record(&case.name, result));
+    }
+
+    let version = peers[0].version.clone();
+    drop((ours, peers));
+    for row in &life {
+        let result = compare_life(row, args.rounds, [&pontoon, &valkey], &version, dir).await;
+        report.life.extend(record(&row.case.name, result));
+    }
+    Ok(Report { failures, ..report })
+}
+
+/// A server that runs many rows.
+struct Side {
+    server: Server,
+    version: String,
+    /// The CPU time of a measurement without calls, for a row that only reads and for one that
+    /// writes.
+    overheads: [Duration; 2],
+}
+
+impl Side {
+    async fn start(program: &Program, dir: &Path) -> anyhow::Result<Side> {
+        let mut server = Server::start(program, APPEND_ONLY, dir).await?;
+        Ok(Side {
+            version: server.version().await?,
+            overheads: [server.overhead(false).await?, server.overhead(true).await?],
+            server,
+        })
+    }
+
+    fn overhead(&self, case: &Case) -> Duration {
+        self.overheads[usize::from(!case.is_read_only())]
+    }
+
+    /// Measures one run. If `counts_changes`, fails unless the server counts enough changes.
+    async fn measure(
+        &mut self,
+        case: &Case,
+        lines: &[String],
+        counts_changes: bool,
+    ) -> anyhow::Result<Usage> {
+        const CHANGES: &str = "rdb_changes_since_last_save";
+
+        let reply = self
+            .server
+            .prepare(case, lines)
+            .await
+            .context("the setup")?;
+        let before = self.server.persistence(CHANGES).await?;
+        let mut usage = self.server.measure(case, &reply).await?;
+        if counts_changes && case.changes_min() > 0 {
+            // The flush after the calls makes one change.
+            let changes = self
+                .server
+                .persistence(CHANGES)
+                .await?
+                .saturating_sub(before + 1);
+            ensure!(
+                changes >= case.changes_min(),
+                "{} calls made only {changes} changes",
+                case.calls
             );
+        }
+
+        let overhead = self.overhead(case);
+        usage.cpu = usage
+            .cpu
+            .saturating_sub(overhead)
+            .max(overhead.mul_f64(RESOLUTION));
+        Ok(usage)
+    }
+}
+
+/// Measures a row on Pontoon, and on the first of the peers that has its commands.
+async fn compare_case(
+    case: &Case,
+    pairs: u32,
+    ours: &mut Side,
+    peers: &mut [Side],
+) -> anyhow::Result<Row> {
+    let mut sides = vec![ours];
+    for peer in peers {
+        if peer.server.supports(case).await? {
+            sides.push(peer);
+            break;
         }
     }
 
+    let lines = case.data.requests()?;
+    let mut rounds = [Vec::new(), Vec::new()];
+    for index in (0..pairs).flat_map(order) {
+        if let Some(side) = sides.get_mut(index) {
+            // A node does not count changes, and the peer's count shows that the row is sound.
+            let usage = side.measure(case, &lines, index > 0).await;
+            rounds[index].push(usage.with_context(|| side.version.clone())?);
+        }
+    }
+
+    let is_brief = |(side, rounds): (&&mut Side, &Vec<Usage>)| {
+        rounds.iter().any(|usage| usage.cpu < side.overhead(case))
+    };
     Ok(Row {
-        case,
-        pontoon: Cost::median(&pontoon).context("nothing was measured")?,
-        valkey: Cost::median(&valkey),
+        name: case.name.clone(),
+        calls: case.calls,
+        peer: sides.get(1).map(|peer| peer.version.clone()),
+        is_imprecise: sides.iter().zip(&rounds).any(is_brief),
+        rounds,
     })
 }
 
-fn report(args: &Args, version: &str, rows: &[Row]) {
-    let slow = rows.iter().filter(|row| row.ratio() > Some(RATIO_MAX));
-    let slow: Vec<_> = slow
-        .map(|row| format!("{} ({})", row.case.line, row.case.value))
-        .collect();
-
-    let text = || {
-        let header = [
-            "command",
-            "value",
-            "calls",
-            "ratio",
-            "us per call",
-            "peak MiB",
-            "written KiB",
-        ];
-        let mut cells = vec![header.map(String::from).to_vec()];
-        cells.extend(rows.iter().map(Row::cells));
-        format!(
-            "Pontoon / Valkey {version}, with {} elements\n\n{}\n\
-             Above {RATIO_MAX} times Valkey's time: {} of {} cases\n{}",
-            args.elements,
-            table(&cells),
-            slow.len(),
-            rows.len(),
-            slow.join("\n")
-        )
-    };
-    let json = || {
-        let rows: Vec<_> = rows.iter().map(Row::json).collect();
-        json!({ "valkey_version": version, "elements": args.elements, "rows": rows, "slow": slow })
-    };
-    print(args.io.output, text, json);
-}
-
-/// One of the two servers being compared: Pontoon or Valkey.
-struct Server<'a> {
-    client: Client,
-    pid: u32,
-    cluster: Option<&'a Pontoon>,
-}
-
-impl Server<'_> {
-    async fn supports(&mut self, command: &str) -> anyhow::Result<bool> {
-        let info = self
-            .client
-            .ask(&[b"COMMAND", b"INFO", command.as_bytes()])
-            .await?;
-        Ok(!matches!(info.as_slice(), Some([Value::Null])))
+async fn compare_life(
+    row: &life::Row,
+    pairs: u32,
+    programs: [&Program; 2],
+    peer_version: &str,
+    dir: &Path,
+) -> anyhow::Result<Row> {
+    let input = row.save_input(programs[1], dir).await?;
+    let mut rounds = [Vec::new(), Vec::new()];
+    for index in (0..row.pairs(pairs)).flat_map(order) {
+        let usage = row.measure(programs[index], input.as_ref(), dir).await;
+        rounds[index].push(usage.with_context(|| ["Pontoon", peer_version][index].to_string())?);
     }
 
-    async fn send(&mut self, lines: &[impl AsRef<str>]) -> anyhow::Result<()> {
-        for part in lines.chunks(SETUP_PIPELINE) {
-            let mut requests = Vec::new();
-            for line in part {
-                let words: Vec<_> = line.as_ref().split(' ').map(str::as_bytes).collect();
-                put_request(&mut requests, &words);
+    Ok(Row {
+        name: row.case.name.clone(),
+        calls: row.case.calls,
+        peer: Some(peer_version.into()),
+        rounds,
+        is_imprecise: false,
+    })
+}
+
+/// The rows that `--only` selects.
+struct Filter {
+    /// In lower case. Each is the start of a name if it is a command, and any part of it otherwise.
+    texts: Vec<(String, bool)>,
+}
+
+impl Filter {
+    fn new(only: &[String]) -> anyhow::Result<Filter> {
+        let cases = [cases::all(1000, 1), patterns::all()].concat().into_iter();
+        let cases = cases.chain(life::all(false, 1).into_iter().map(|row| row.case));
+        let names: Vec<_> = cases.map(|case| case.name.to_lowercase()).collect();
+
+        let mut texts = Vec::new();
+        for text in only {
+            let text = text.to_lowercase();
+            ensure!(
+                names.iter().any(|name| name.contains(&text)),
+                "--only: no row's name contains {text:?}; name a data command, such as LREM"
+            );
+            let is_command = names.iter().any(|name| first_word(name) == text);
+            texts.push((text, is_command));
+        }
+        Ok(Filter { texts })
+    }
+
+    fn selects(&self, name: &str) -> bool {
+        let name = name.to_lowercase();
+        let matches = |(text, is_command): &(String, bool)| {
+            if *is_command {
+                first_word(&name) == text
+            } else {
+                name.contains(text)
             }
-            self.client.ask_many(&requests, part.len() as u64).await?;
-        }
-        Ok(())
-    }
-
-    async fn flush_store(&mut self) -> anyhow::Result<()> {
-        // A snapshot needs at least one log entry that is newer than the previous snapshot.
-        self.send(&["INCR flushes"]).await?;
-
-        if let Some(cluster) = self.cluster {
-            let mut admin = cluster.admin_client(cluster.leader()?.0).await?;
-            admin.snapshot(Empty {}).await?;
-        }
-        Ok(())
-    }
-
-    async fn measure(
-        &mut self,
-        case: Case,
-        setup: &[String],
-        elements: usize,
-    ) -> anyhow::Result<Cost> {
-        self.send(&["FLUSHALL SYNC"]).await?;
-        self.send(setup).await?;
-
-        let mut dump = Value::Null;
-        if case.has_argument("{dump}") {
-            dump = self.client.ask(&[b"DUMP", b"k"]).await?;
-        }
-        let mut requests = Vec::new();
-        for call in 0..case.calls {
-            let words = case.arguments(call, elements, dump.as_bytes().unwrap_or_default());
-            let words: Vec<_> = words.iter().map(Vec::as_slice).collect();
-            put_request(&mut requests, &words);
-        }
-
-        // Release the allocator's unused pages first. Otherwise the commands could reuse them, and
-        // resident memory would not show the growth.
-        self.flush_store().await?;
-        self.send(&["MEMORY PURGE"]).await?;
-        let resident = reset_peak(self.pid)?;
-        let written = written_bytes(self.pid)?;
-        let cpu = cpu_ns(self.pid)?;
-
-        let started = Instant::now();
-        self.client.ask_many(&requests, case.calls as u64).await?;
-        let elapsed = started.elapsed();
-        let cpu = cpu_ns(self.pid)?.saturating_sub(cpu);
-
-        self.flush_store().await?;
-        Ok(Cost {
-            us_per_call: elapsed.as_secs_f64() * 1e6 / case.calls as f64,
-            cpu_us_per_call: cpu as f64 / 1e3 / case.calls as f64,
-            peak_bytes: process::resident(self.pid)?.1.saturating_sub(resident) as f64,
-            written_bytes: (written_bytes(self.pid)? - written) as f64,
-        })
+        };
+        self.texts.is_empty() || self.texts.iter().any(matches)
     }
 }
 
-/// Resets a process's peak of resident memory, and returns its resident bytes.
-fn reset_peak(pid: u32) -> anyhow::Result<u64> {
-    let path = format!("/proc/{pid}/clear_refs");
-    std::fs::write(&path, "5").context(path)?;
-    Ok(process::resident(pid)?.0)
+fn first_word(name: &str) -> &str {
+    name.split(' ').next().unwrap_or_default()
 }
 
-fn written_bytes(pid: u32) -> anyhow::Result<u64> {
-    let path = format!("/proc/{pid}/io");
-    let text = std::fs::read_to_string(&path).context(path.clone())?;
-    let bytes = text
-        .lines()
-        .find_map(|line| line.strip_prefix("write_bytes: ")?.parse().ok());
-    bytes.with_context(|| format!("{path} has no write_bytes"))
-}
+#[cfg(test)]
+mod tests {
+    use super::*;
 
-/// Returns the total CPU time of a process's live threads, in nanoseconds. The threads are summed
-/// because the kernel reports the process's total only in whole clock ticks.
-fn cpu_ns(pid: u32) -> anyhow::Result<u64> {
-    let path = format!("/proc/{pid}/task");
-    let threads = std::fs::read_dir(&path).context(path)?;
-    let times = threads.filter_map(|thread| {
-        let text = std::fs::read_to_string(thread.ok()?.path().join("schedstat")).ok()?;
-        text.split(' ').next()?.parse::<u64>().ok()
-    });
-    Ok(times.sum())
+    #[test]
+    fn a_command_selects_only_its_own_rows_and_other_text_selects_by_name() {
+        let filter = Filter::new(&["Set".into(), "large zset".into(), "load:".into()]).unwrap();
+        for name in [
+            "SET k {value} (small string)",
+            "ZCARD k (large zset)",
+            "load: hashes",
+        ] {
+            assert!(filter.selects(name), "{name}");
+        }
+        for name in [
+            "SETNX k v (small value)",
+            "SCARD k (small set)",
+            "save: hashes",
+        ] {
+            assert!(!filter.selects(name), "{name}");
+        }
+
+        assert!(Filter::new(&[]).unwrap().selects("save: hashes"));
+        let error = Filter::new(&["lremm".into()]).err().unwrap();
+        assert!(error.to_string().contains("lremm"), "{error}");
+    }
 }

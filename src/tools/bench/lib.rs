@@ -4,7 +4,8 @@
 //! - Results are ratios between back-to-back runs, because a machine's speed drifts by more than a
 //!   few percent over time.
 //! - Both servers get the same client, cipher suite and kind of certificate. Both sync writes to
-//!   disk before they reply, except in the `cloud`, `traces` and `pauses` benchmarks.
+//!   disk before they reply, except in the `cloud`, `traces`, `pauses` and `commands` benchmarks.
+//!   The last of these uses no TLS.
 //! - Every server listens on loopback. Afterwards, it is stopped by its pid and its directory is
 //!   removed.
 //!
@@ -17,6 +18,7 @@
 //! - `compare`, `memory`, `restart`, `scripts` and `field_expiry` compare Pontoon with Redis or
 //!   Valkey.
 //! - `cloud`, `traces`, `per_key`, `eviction` and `pauses` compare Pontoon with Valkey as a cache.
+//! - `commands` compares the CPU time of every command with Valkey's, which `cpu_clock` reads.
 //! - `failover`, `zones`, `catch_up`, `join`, `backup` and `export` measure Pontoon alone. The last
 //!   three share the code in `impact`.
 //! - `documents` measures JSON documents and search indexes.
@@ -45,6 +47,7 @@ mod cluster;
 mod commands;
 mod compare;
 mod cores;
+mod cpu_clock;
 mod delay_proxy;
 mod documents;
 mod eviction;
@@ -134,7 +137,7 @@ Examples:
   pontoon bench documents             measure JSON commands and search indexes
   pontoon bench tiering               compare a tiered service with Kvrocks
   pontoon bench recovery              time backups, restores and snapshots
-  pontoon bench commands              compare every command on a large value
+  pontoon bench commands              compare the CPU time of every command
   pontoon bench chart report.json     draw a saved comparison as SVG"
 )]
 struct Args {

@@ -69,9 +69,9 @@ impl Member {
         format!("{{ id = {id}, peer_addr = '{peer}', client_addr = '{client}' }}")
     }
 
-    fn spawn(&self, dir: &Path, members: &str, layout: &Layout) -> anyhow::Result<Process> {
+    fn command(&self, binary: &Path, dir: &Path, members: &str, layout: &Layout) -> Command {
         let id = self.id;
-        let mut command = Command::new(super::node_binary()?);
+        let mut command = Command::new(binary);
         command.args([
             "node".into(),
             "--unrestricted=true".into(),
@@ -100,11 +100,7 @@ impl Member {
         }
         let delay_us = layout.sync_delay.as_micros().to_string();
         command.env("PONTOON_BENCH_SYNC_DELAY_US", delay_us);
-        Process::spawn(
-            "pontoon node",
-            &mut command,
-            &dir.join(format!("node-{id}.printed")),
-        )
+        command
     }
 
     async fn is_primary(&self) -> anyhow::Result<bool> {
@@ -113,6 +109,62 @@ impl Member {
         client.ask(&[b"READONLY"]).await?;
         Ok(client.info("role").await?.as_deref() == Some("master"))
     }
+}
+
+/// A node whose directory is ready for its first start.
+pub(crate) struct Prepared {
+    member: Member,
+    pub command: Command,
+}
+
+impl Prepared {
+    pub(crate) fn password(&self) -> &str {
+        &self.member.target.password
+    }
+
+    pub(crate) fn peer_addr(&self) -> SocketAddr {
+        self.member.peer_addr
+    }
+}
+
+/// Creates the files of a cluster in `dir`. Returns its nodes, and the credentials of its admin.
+pub(crate) async fn prepare(
+    binary: &Path,
+    dir: &Path,
+    layout: &Layout,
+) -> anyhow::Result<(Vec<Prepared>, Arc<Credentials>)> {
+    let ids: Vec<u64> = (1..=layout.nodes).collect();
+    certs::complete(dir, CLUSTER_ID, &ids, &[], certs::Renew::Ending)?;
+
+    pontoon_common::data_dir::make_new(&dir.join("data-1"))?;
+
+    let mut members = Vec::new();
+    for id in ids {
+        let target = Target {
+            addr: unused_addr()?,
+            tls: tls_config(&dir.join("ca.pem"))?,
+            password: certs::password(dir)?,
+        };
+        let peer_addr = unused_addr()?;
+        let proxy = match layout.round_trip {
+            Some(round_trip) => Some(DelayProxy::start(peer_addr, round_trip).await?),
+            None => None,
+        };
+        members.push(Member {
+            id,
+            target,
+            peer_addr,
+            proxy,
+        });
+    }
+
+    let entries: Vec<String> = members.iter().map(Member::toml).collect();
+    let nodes = members.into_iter().map(|member| Prepared {
+        command: member.command(binary, dir, &entries.join(", "), layout),
+        member,
+    });
+    let credentials = Credentials::open(CLUSTER_ID, supervisor::credentials(dir))?;
+    Ok((nodes.collect(), credentials))
 }
 
 /// A running cluster.
@@ -125,39 +177,15 @@ pub(crate) struct Nodes {
 impl Nodes {
     /// Starts a cluster in `dir` and waits for its primary.
     pub(crate) async fn start(dir: &Path, layout: &Layout) -> anyhow::Result<Nodes> {
-        let ids: Vec<u64> = (1..=layout.nodes).collect();
-        certs::complete(dir, CLUSTER_ID, &ids, &[], certs::Renew::Ending)?;
-
-        pontoon_common::data_dir::make_new(&dir.join("data-1"))?;
-
-        let mut members = Vec::new();
-        for id in ids {
-            let target = Target {
-                addr: unused_addr()?,
-                tls: tls_config(&dir.join("ca.pem"))?,
-                password: certs::password(dir)?,
-            };
-            let peer_addr = unused_addr()?;
-            let proxy = match layout.round_trip {
-                Some(round_trip) => Some(DelayProxy::start(peer_addr, round_trip).await?),
-                None => None,
-            };
-            members.push(Member {
-                id,
-                target,
-                peer_addr,
-                proxy,
-            });
-        }
-
-        let entries: Vec<String> = members.iter().map(Member::toml).collect();
+        let (prepared, credentials) = prepare(&super::node_binary()?, dir, layout).await?;
         let mut nodes = Nodes {
             running: Vec::new(),
-            credentials: Credentials::open(CLUSTER_ID, supervisor::credentials(dir))?,
+            credentials,
         };
-        for member in members {
-            let process = member.spawn(dir, &entries.join(", "), layout)?;
-            nodes.running.push((member, process));
+        for mut node in prepared {
+            let output_path = dir.join(format!("node-{}.printed", node.member.id));
+            let process = Process::spawn("pontoon node", &mut node.command, &output_path)?;
+            nodes.running.push((node.member, process));
         }
 
         nodes.find_primary().await?;

@@ -14,6 +14,8 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, bail};
 use rustix::process::{Pid, Signal, kill_process};
 
+use super::cpu_clock;
+
 /// How long a process may take to stop before it is killed.
 const STOP_TIMEOUT: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
@@ -168,26 +170,47 @@ fn status_bytes(pid: u32, name: &str) -> anyhow::Result<u64> {
 
 /// The total CPU time that these processes have used.
 pub(crate) fn cpu_seconds(pids: &[u32]) -> f64 {
-    cpu_seconds_in(pids.iter().map(|pid| format!("/proc/{pid}").into()))
+    let times = pids
+        .iter()
+        .filter_map(|pid| cpu_clock::of_process(*pid).ok());
+    times.sum::<Duration>().as_secs_f64()
 }
 
 /// The total CPU time of those threads of a process whose names start with `prefix`.
 pub(crate) fn thread_cpu_seconds(pid: u32, prefix: &str) -> f64 {
-    let threads = std::fs::read_dir(format!("/proc/{pid}/task"));
-    let dirs = threads
-        .into_iter()
-        .flatten()
-        .flatten()
-        .map(|entry| entry.path());
-    cpu_seconds_in(dirs.filter(|dir| {
+    let dirs = thread_dirs(pid).filter(|dir| {
         std::fs::read_to_string(dir.join("comm")).is_ok_and(|name| name.starts_with(prefix))
-    }))
-}
-
-/// The total CPU time of the processes or threads that have these directories in `/proc`.
-fn cpu_seconds_in(dirs: impl Iterator<Item = PathBuf>) -> f64 {
+    });
     let ticks: u64 = dirs.filter_map(|dir| cpu_ticks(&dir)).sum();
     ticks as f64 / rustix::param::clock_ticks_per_second() as f64
+}
+
+/// Returns whether a thread of the process is running, or is waiting for a CPU or for the disk.
+pub(crate) fn is_busy(pid: u32) -> bool {
+    thread_dirs(pid).any(|dir| stat_fields(&dir).is_some_and(|text| text.starts_with(['R', 'D'])))
+}
+
+/// The number of bytes that a process and the children that it has reaped have written to files.
+pub(crate) fn written_bytes(pid: u32) -> anyhow::Result<u64> {
+    let path = format!("/proc/{pid}/io");
+    let text = std::fs::read_to_string(&path).context(path.clone())?;
+    let bytes = text
+        .lines()
+        .find_map(|line| line.strip_prefix("write_bytes: ")?.parse().ok());
+    bytes.with_context(|| format!("{path} has no write_bytes"))
+}
+
+fn thread_dirs(pid: u32) -> impl Iterator<Item = PathBuf> {
+    let threads = std::fs::read_dir(format!("/proc/{pid}/task"));
+    let threads = threads.into_iter().flatten().flatten();
+    threads.map(|entry| entry.path())
+}
+
+/// The fields of `/proc/PID/stat` from the third, which is the state (proc(5)).
+fn stat_fields(dir: &Path) -> Option<String> {
+    let stat = std::fs::read_to_string(dir.join("stat")).ok()?;
+    // The process name, in parentheses, may contain spaces and parentheses.
+    Some(stat.rsplit_once(") ")?.1.to_string())
 }
 
 /// The mean steal time per CPU since boot, or 0 if it is unknown. Steal time delays the replies of
@@ -207,9 +230,8 @@ fn stolen_ticks(stat: &str) -> f64 {
 
 /// User plus system time in clock ticks: fields 14 and 15 of `/proc/PID/stat` (proc(5)).
 fn cpu_ticks(dir: &Path) -> Option<u64> {
-    let stat = std::fs::read_to_string(dir.join("stat")).ok()?;
-    // The process name, in parentheses, may contain spaces and parentheses.
-    let mut fields = stat.rsplit_once(')')?.1.split_whitespace().skip(11);
+    let fields = stat_fields(dir)?;
+    let mut fields = fields.split_whitespace().skip(11);
     let user: u64 = fields.next()?.parse().ok()?;
     let system: u64 = fields.next()?.parse().ok()?;
     Some(user + system)
@@ -230,6 +252,7 @@ mod tests {
     fn the_time_of_a_process_is_read() {
         assert!(cpu_ticks(Path::new("/proc/self")).is_some());
         assert_eq!(cpu_ticks(Path::new("/proc/0")), None);
+        assert!(is_busy(std::process::id()) && !is_busy(0));
     }
 
     #[test]

@@ -2,6 +2,8 @@
 //! of any size.
 //!
 //! - It reads the five RESP2 types, with arrays nested to any depth, in constant memory.
+//! - A reply is *blank* if it contains no status, no positive integer and no bytes of a string.
+//!   That is how most commands report that they found nothing to do.
 //! - It also counts requests, which are arrays of bulk strings.
 
 /// The number of bytes that are kept of each line. Longer error messages are truncated.
@@ -23,6 +25,9 @@ pub(crate) struct Counter {
     line: [u8; LINE_MAX],
     /// The length of the current line, including discarded bytes beyond `LINE_MAX`.
     line_len: usize,
+    /// Whether the current reply is known not to be blank.
+    has_content: bool,
+    blanks: u64,
     errors: u64,
     first_error: Option<String>,
 }
@@ -34,6 +39,8 @@ impl Default for Counter {
             values_left: 1,
             line: [0; LINE_MAX],
             line_len: 0,
+            has_content: false,
+            blanks: 0,
             errors: 0,
             first_error: None,
         }
@@ -82,6 +89,11 @@ impl Counter {
         self.errors
     }
 
+    /// The number of blank replies so far.
+    pub(crate) fn blanks(&self) -> u64 {
+        self.blanks
+    }
+
     /// The message of the first error reply.
     pub(crate) fn first_error(&self) -> Option<&str> {
         self.first_error.as_deref()
@@ -95,6 +107,12 @@ impl Counter {
         let length = || -> Result<i64, NotResp> {
             let text = std::str::from_utf8(rest).map_err(|_| not_resp())?;
             text.parse().map_err(|_| not_resp())
+        };
+
+        self.has_content |= match kind {
+            b'+' => true,
+            b':' | b'$' => matches!(rest, [b'1'..=b'9', ..]),
+            _ => false,
         };
 
         match kind {
@@ -127,6 +145,7 @@ impl Counter {
         self.values_left = (self.values_left - 1).saturating_add(elements);
         if self.values_left == 0 {
             self.values_left = 1;
+            self.blanks += u64::from(!std::mem::take(&mut self.has_content));
             1
         } else {
             0
@@ -163,6 +182,21 @@ mod tests {
         assert_eq!(counter.feed(b"\n").unwrap(), 1);
         assert_eq!(counter.feed(b"+O").unwrap(), 0);
         assert_eq!(counter.feed(b"K\r\n+OK").unwrap(), 1);
+    }
+
+    #[test]
+    fn a_reply_without_content_is_blank() {
+        let blanks = |replies: &str| {
+            let mut counter = Counter::default();
+            counter.feed(replies.as_bytes()).unwrap();
+            counter.blanks()
+        };
+        assert_eq!(
+            blanks(":0\r\n$-1\r\n$0\r\n\r\n*0\r\n*2\r\n:-2\r\n$-1\r\n"),
+            5
+        );
+        assert_eq!(blanks("+OK\r\n:10\r\n$1\r\n0\r\n*2\r\n:1\r\n$-1\r\n"), 0);
+        assert_eq!(blanks("+OK\r\n:0\r\n"), 1);
     }
 
     #[test]

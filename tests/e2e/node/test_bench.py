@@ -176,6 +176,31 @@ def test_a_tiered_service_is_compared_with_kvrocks(bench):
     assert 36 < report["per_key"]["bytes"] < 200
 
 
+@pytest.mark.timeout(1200)
+def test_every_row_of_the_commands_benchmark_does_its_work(bench):
+    peers = ["--valkey-server", peer_binary("valkey-9.1")]
+    peers += ["--redis-server", peer_binary("redis-8.8")]
+    report = bench("commands", "--quick", "--elements", 1000, *peers, timeout=1200)
+
+    for results in report["server"], report["node"]:
+        assert results["failures"] == []
+        ratios = [row["ratio"]["median"] for row in results["rows"] if row["ratio"]]
+        assert ratios == sorted(ratios, reverse=True)
+        assert ratios[-1] <= results["geometric_mean"]["median"] <= ratios[0]
+        assert results["worst"] == results["rows"][0]
+
+        versions = {row["name"]: row["peer_version"] for row in results["rows"]}
+        assert versions["pattern: waiting workers, BRPOP"].startswith("Valkey")
+        assert versions["DIGEST k (large string)"].startswith("Redis")
+        assert versions["JSON.GET k (small json)"] is None
+
+    def events(deployment):
+        return {row["name"].partition(":")[0] for row in report[deployment]["life"]}
+
+    assert events("node") == {"restart", "idle"}
+    assert events("server") == events("node") | {"no flags", "load", "save", "rewrite", "stop"}
+
+
 def test_recovery_is_timed_beside_a_copy(bench):
     rows = bench("recovery", "--data", 32, "--rounds", 1)["rows"]
     assert [row["step"] for row in rows if row["seconds"] > 0][1:] == [
