@@ -19,7 +19,7 @@ use rand::rngs::SmallRng;
 use pontoon_common::limits::DATABASES_MAX;
 use pontoon_engine::command::ctx::{Stats, Watches};
 use pontoon_engine::command::propagate::Record;
-use pontoon_engine::command::table::{self, Spec};
+use pontoon_engine::command::table::{self, Properties, Spec};
 use pontoon_engine::command::{
     Args, Blocking, Ctx, PendingBatch, Settings, Tracking, UncommittedKeys, generic, handler_of,
 };
@@ -100,7 +100,7 @@ impl Engine {
                 self.db = aof::parse_database(args[1]).map_err(|error| format!("ERR {error}"))?;
                 out.ok();
             }
-            spec if spec.full_name == "publish" => out.len_int(0),
+            spec if spec.has_property(Properties::PUBLISHES) => out.len_int(0),
             spec => self.run(spec, args, out)?,
         }
         Ok(())
